@@ -230,7 +230,7 @@ impl Metrics {
 
     /// Counts `count` items dropped by a bounded queue or buffer.
     pub fn dropped_many(&self, queue: &'static str, count: u64) {
-        self.totals.dropped(count);
+        self.totals.dropped(queue, count);
         let labels = || vec![Label::new("queue", queue)];
         self.labelled_counter(&self.dropped, queue, "seam_queue_dropped_total", labels).increment(count);
     }

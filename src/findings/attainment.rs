@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use seam_router::{Judgement, MissCause};
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Diagnosis, Fault, Topic};
 use seam_types::model::WorkloadName;
 use serde::{Deserialize, Serialize};
 
@@ -30,13 +30,16 @@ pub struct Goal {
     pub share: f64,
 }
 
-/// The judged requests of one class in some interval.
+/// The requests of one class in some interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tally {
     pub requests: u64,
     /// The requests that have missed a target, by cause.
     pub misses: BTreeMap<MissCause, u64>,
+    /// The requests that may have met their targets or not. They count in `requests`, so that misses which are easy to
+    /// prove do not bias the share.
+    pub unjudged: u64,
 }
 
 impl Tally {
@@ -44,11 +47,14 @@ impl Tally {
         self.requests += 1;
         if let Some(cause) = judgement.cause {
             *self.misses.entry(cause).or_default() += 1;
+        } else if judgement.is_incomplete {
+            self.unjudged += 1;
         }
     }
 
     pub fn add(&mut self, other: &Self) {
         self.requests = self.requests.saturating_add(other.requests);
+        self.unjudged = self.unjudged.saturating_add(other.unjudged);
         for (cause, count) in &other.misses {
             let sum = self.misses.entry(*cause).or_default();
             *sum = sum.saturating_add(*count);
@@ -59,11 +65,15 @@ impl Tally {
         self.misses.values().copied().fold(0, u64::saturating_add)
     }
 
-    /// The share that has met its targets, such as `99.4 %`. It is rounded down, so that a miss never reads as 100 %.
+    /// The share that has met its targets, such as `99.4 %`, or its range if some requests are unjudged. It is rounded
+    /// down, so that a miss never reads as 100 %.
     pub fn percent(&self) -> Option<String> {
-        let met = u128::from(self.requests.saturating_sub(self.missed()));
-        let per_mille = (1_000 * met).checked_div(self.requests.into())?;
-        Some(format!("{} %", per_mille as f64 / 10.0))
+        let percent = |met: u64| Some((1_000 * u128::from(met)).checked_div(self.requests.into())? as f64 / 10.0);
+        let at_most = self.requests.saturating_sub(self.missed());
+        if self.unjudged == 0 {
+            return Some(format!("{} %", percent(at_most)?));
+        }
+        Some(format!("{} to {} %", percent(at_most.saturating_sub(self.unjudged))?, percent(at_most)?))
     }
 
     pub fn commonest_cause(&self) -> Option<(MissCause, u64)> {
@@ -101,9 +111,8 @@ impl Tally {
                 evidence += &format!(", and {} in {count}", other.words());
             }
         }
-        let found = Diagnosis::new(Topic::Targets, line).with_evidence(evidence).with_advice(advice(cause));
-        let found = Diagnosis { class: Some(class.clone()), ..found };
-        Some(if has_targets { found.with_alert("SeamTargetMissed") } else { found })
+        let found = Fault::note(Topic::Targets, line, advice(cause)).with_figures(evidence);
+        Some(if has_targets { found.with_alert("SeamTargetMissed") } else { found }.into())
     }
 }
 
@@ -158,6 +167,21 @@ impl Attainment {
         } else {
             None
         }
+    }
+
+    /// Reports the requests that could not be judged. It is only a hint if the class meets its targets even without them.
+    pub(crate) fn doubt(&self) -> Option<Diagnosis> {
+        let Tally { requests, unjudged, .. } = self.minute;
+        if unjudged == 0 {
+            return None;
+        }
+        let at_most_missed = self.minute.missed().saturating_add(unjudged);
+        let is_met = at_most_missed as f64 <= self.minute.allowed(Some(self.goal?.share));
+        let requests = counted(requests, "request");
+        let line = format!("{unjudged} of {requests} of {} in the last minute could not be judged", self.class);
+        let advice = "have the clients stream, or give those that do not a class without targets";
+        let found = Fault::note(if is_met { Topic::Hint } else { Topic::Unmeasured }, line, advice);
+        Some(found.with_figures("a response that is not streamed does not show when its tokens were ready").into())
     }
 
     /// Describes misses that are too few for a finding, but too many to say that all is well.
@@ -241,7 +265,28 @@ mod tests {
         let found = chat.diagnosis().unwrap();
         assert_eq!(found.line, "chat missed its targets in 10 of 100 requests in the last minute");
         assert_eq!(found.evidence, "the cause was a wait for prefill in 6, and the KV transfer in 4");
-        assert_eq!(found.alert.unwrap(), "SeamTargetMissed");
+        assert_eq!(found.fault.alert.unwrap(), "SeamTargetMissed");
+    }
+
+    #[test]
+    fn unjudged_requests_are_named_and_neither_meet_nor_miss() {
+        let with = |met, missed, unjudged| {
+            let mut all = Judgements::default();
+            count(&mut all, 0, met, None);
+            count(&mut all, 0, missed, Some(MissCause::Failure));
+            for _ in 0..unjudged {
+                all.count(0, &"chat".parse().unwrap(), Judgement { is_incomplete: true, ..Judgement::default() });
+            }
+            at(&all, 1, GOAL)
+        };
+        let unknown = with(0, 5, 995);
+        assert_eq!((unknown.minute.percent().unwrap(), unknown.diagnosis()), ("0 to 99.5 %".to_owned(), None));
+        let doubt = unknown.doubt().unwrap();
+        assert_eq!(doubt.line, "995 of 1000 requests of chat in the last minute could not be judged");
+        assert_eq!(doubt.fault.topic, Topic::Unmeasured);
+        assert_eq!(with(995, 0, 5).doubt().unwrap().fault.topic, Topic::Hint);
+        assert_eq!(with(10, 0, 0).doubt(), None);
+        assert!(with(0, 500, 500).diagnosis().unwrap().line.contains("in 500 of 1000 requests"));
     }
 
     #[test]

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use seam_router::{EngineRole, EngineView, Fleet, PathFinding, RankView};
+use seam_router::{EngineRole, EngineView, Fleet, RankView};
 use seam_types::api::MemberLine;
 use seam_types::core::Now;
 use seam_types::model::{NodeName, Role};
 
 use super::failures::Failures;
-use super::{Happening, Heard, Kind, Overview, Report, Traffic};
+use super::{Happening, Kind, Overview, Report, Traffic};
 
 fn member(node: &NodeName, role: Role, state: &str) -> MemberLine {
     MemberLine {
@@ -66,20 +66,21 @@ pub fn gateway_overview(
     (requests, failed): (u64, u64),
     down: &[NodeName],
 ) -> Overview {
+    let faults = fleet.faults(gateway, fleet.checker().findings(), |_| None, |finding| finding.fault.clone());
     let own = Report {
         now_ms: now.wall_ms,
         traffic: Traffic { requests, failed, ..Traffic::default() },
         failures: Some(Failures { requests, failed, last: None }),
-        diagnoses: fleet.diagnoses(gateway, fleet.checker().findings(), |_| None, PathFinding::diagnosis),
+        diagnoses: faults.into_iter().map(Into::into).collect(),
         coverage: Some(fleet.coverage()),
         ..Report::default()
     };
-    let mut members = vec![(member(gateway, Role::Router, "alive"), Heard::Report(Box::new(own)))];
+    let mut members = vec![(member(gateway, Role::Router, "alive"), Some(own))];
     for engine in fleet.views(now.mono).iter().filter(|engine| !down.contains(&engine.name)) {
         let (member, report) = as_member(engine, now.wall_ms);
-        members.push((member, Heard::Report(Box::new(report))));
+        members.push((member, Some(report)));
     }
-    members.extend(down.iter().map(|node| (member(node, Role::Decode, "down"), Heard::Nothing)));
+    members.extend(down.iter().map(|node| (member(node, Role::Decode, "down"), None)));
     let gone = |node: &NodeName| Happening {
         ts: now.wall_ms,
         node: node.clone(),

@@ -1,7 +1,6 @@
 //! The requests that failed at a gateway in the last minute.
 
-use seam_types::diagnosis::names;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic, names};
 use seam_types::model::NodeName;
 use serde::{Deserialize, Serialize};
 
@@ -29,7 +28,7 @@ pub struct LastFailure {
 
 impl Failures {
     /// Sums up the gateways' failures. Returns `None` if no request has failed.
-    pub fn diagnose<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Diagnosis> {
+    pub fn fault<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Fault> {
         let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
         let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
         let failed = sum(|it| it.failed);
@@ -47,13 +46,10 @@ impl Failures {
             return None;
         }
         let found =
-            Diagnosis::new(Topic::Failures, format!("{failed} of {all} failed in the last minute at {gateways}"));
+            Fault::note(Topic::Failures, format!("{failed} of {all} failed in the last minute at {gateways}"), next);
         // The alert `SeamGatewayFailures` uses the same threshold.
         let is_critical = failed >= 3 && failed.saturating_mul(50) > requests;
-        Some(Diagnosis {
-            is_critical,
-            ..found.with_evidence(error).with_advice(next).with_alert("SeamGatewayFailures")
-        })
+        Some(Fault { is_critical, ..found.with_figures(error).with_alert("SeamGatewayFailures") })
     }
 }
 

@@ -9,22 +9,22 @@ mod shared;
 use std::collections::{BTreeMap, BTreeSet};
 
 use seam_router::Coverage;
-use seam_types::diagnosis::names;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::api::Unready;
+use seam_types::diagnosis::{CHECK_GPU, Diagnosis, Fault, Site, Symptom, Topic, names};
 use seam_types::model::{Action, NodeName, Role, coded};
 use serde::{Deserialize, Serialize};
 
-use super::attainment::Attainment;
 use super::failures::Failures;
 use super::refusals::{causes, grouped, is_refused_only_for_path_health};
 use super::text::counted;
-use super::{Condition, Evidence, Host, OrderRequest, Overview, Report};
+use super::{Condition, Host, OrderRequest, Overview, Report, Traffic};
 
 /// Maximum number of findings in an overview.
 const MAX_FINDINGS: usize = 50;
 /// Suggested durations for an `advise` order and for all other orders.
 const ADVISE_FOR: &str = "30m";
 const OTHERS_FOR: &str = "1h";
+const FREE_DISK: &str = "its disk is full or too slow; free some space, or lower journal.retain";
 
 coded!(
     /// The severity of a finding.
@@ -39,7 +39,7 @@ coded!(
 );
 
 /// One problem in the mesh.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
     /// The severity.
     pub level: Level,
@@ -54,60 +54,82 @@ pub struct Finding {
     pub diagnosis: Diagnosis,
 }
 
-/// The sort key for findings of the same level. Late transfers, and the fault of a single pair, do less harm than an
-/// engine that is down, so they sort later.
-fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
-    let is_minor = diagnosis.parts.len() == 2 || !diagnosis.loses_transfers();
-    match diagnosis.topic {
-        topic @ (Topic::KvNetwork | Topic::Paths) if is_minor => (Topic::Host, Some(topic)),
-        topic => (topic, None),
+impl Finding {
+    pub(super) fn topic(&self) -> Topic {
+        self.diagnosis.fault.topic
+    }
+
+    /// The sort key for findings of the same level. Late transfers, and the fault of a single pair, do less harm than
+    /// an engine that is down, so they sort later.
+    fn harm_rank(&self) -> (Topic, Option<Topic>) {
+        let fault = &self.diagnosis.fault;
+        let is_minor = fault.parts.len() == 2 || !fault.is_lost;
+        match fault.topic {
+            topic @ (Topic::KvNetwork | Topic::Paths) if is_minor => (Topic::Host, Some(topic)),
+            topic => (topic, None),
+        }
     }
 }
 
 /// Collects the findings of one overview.
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
-    evidence: &'a Evidence,
-    /// The faults as each source has reported them, until they are merged.
-    faults: Vec<Diagnosis>,
+    reports: &'a BTreeMap<NodeName, Report>,
+    /// The hosts that are known to be drained, even if they send no report.
+    drained: &'a BTreeSet<NodeName>,
+    /// The faults as each source has seen them, until they are merged.
+    faults: Vec<Fault>,
     all: Vec<Finding>,
 }
 
 impl<'a> Findings<'a> {
     pub(super) fn of(
         mesh: &'a Overview,
-        reports: &BTreeMap<&NodeName, &Report>,
-        evidence: &'a Evidence,
+        reports: &'a BTreeMap<NodeName, Report>,
+        drained: &'a BTreeSet<NodeName>,
     ) -> Vec<Finding> {
-        let mut found = Self { mesh, evidence, faults: Vec::new(), all: Vec::new() };
-        let failures = Failures::diagnose(&evidence.failures);
+        let mut found = Self { mesh, reports, drained, faults: Vec::new(), all: Vec::new() };
+        let failures = Failures::fault(reports.iter().filter_map(|(node, it)| Some((node, it.failures.as_ref()?))));
         let are_clients_failing = failures.as_ref().is_some_and(|it| it.is_critical);
-        found.admission(reports, mesh.traffic.requests > 0 && !are_clients_failing);
-        found.paths(reports);
+        found.gateways();
+        found.admission(mesh.traffic.requests > 0 && !are_clients_failing);
+        found.paths();
         mesh.hosts.iter().for_each(|host| found.host(host));
         found.merge_faults();
-        found.agents(reports);
+        found.agents();
         found.unmeasured();
-        for missed in mesh.attainment.iter().filter_map(Attainment::diagnosis) {
-            found.warn(missed);
+        for class in &mesh.attainment {
+            class.diagnosis().into_iter().chain(class.doubt()).for_each(|it| found.warn(it));
         }
         if are_clients_failing {
             found.raise_likely_cause();
         }
         failures.into_iter().for_each(|it| found.warn(it));
-        found.all.sort_by_key(|finding| (finding.level, harm_rank(&finding.diagnosis)));
+        found.all.sort_by_key(|finding| (finding.level, finding.harm_rank()));
         found.all.truncate(MAX_FINDINGS);
         found.all
     }
 
-    fn add(&mut self, level: Level, diagnosis: Diagnosis, next: Option<OrderRequest>) {
-        self.all.push(Finding { level, text: diagnosis.to_string(), next, alert: diagnosis.alert.clone(), diagnosis });
+    /// The faults that members have found themselves.
+    fn reported(&self) -> impl Iterator<Item = &'a Fault> + use<'a> {
+        self.reports.values().flat_map(|report| &report.diagnoses).map(|it| &it.fault)
+    }
+
+    /// Each gateway's summary of which engines it has measured.
+    fn coverage(&self) -> impl Iterator<Item = &'a Coverage> + use<'a> {
+        self.reports.values().filter_map(|report| report.coverage.as_ref())
+    }
+
+    fn add(&mut self, level: Level, found: impl Into<Diagnosis>, next: Option<OrderRequest>) {
+        let diagnosis = found.into();
+        let alert = diagnosis.fault.alert.clone();
+        self.all.push(Finding { level, text: diagnosis.to_string(), next, alert, diagnosis });
     }
 
     fn is_drained(&self, node: &NodeName) -> bool {
         let mut orders = self.mesh.orders.iter().map(|line| &line.order);
-        self.evidence.drained.contains(node)
-            || self.mesh.host(node).is_some_and(|host| matches!(host.condition, Condition::Draining | Condition::Empty))
+        self.drained.contains(node)
+            || self.mesh.host(node).is_some_and(Host::is_drained)
             || orders.any(|order| order.action == Action::Drain && order.host.as_ref() == Some(node))
     }
 
@@ -115,49 +137,45 @@ impl<'a> Findings<'a> {
         nodes.into_iter().filter(|node| self.is_drained(node)).cloned().collect()
     }
 
-    /// Records which of the blamed hosts are drained. Wrong output is left as it is, because only the gateway knows
-    /// whether that output still reaches clients.
-    fn mark_drained(&self, diagnosis: &mut Diagnosis) {
-        if diagnosis.topic != Topic::Output {
-            diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
+    /// Adds a finding. It is a warning, unless the fault is critical, is only informational, or concerns a drained host.
+    /// If a drain would help, the advice also says how to move traffic off the host in this deployment.
+    fn warn(&mut self, found: impl Into<Diagnosis>) {
+        let mut diagnosis = found.into();
+        let Diagnosis { advice, fault, .. } = &mut diagnosis;
+        if matches!(fault.symptom, Symptom::WrongOutput { .. }) && !self.mesh.is_watching {
+            *advice += "; seamctl check --requests lists the requests that it has served";
         }
-    }
-
-    /// Adds a finding for the diagnosis. It is a warning, unless the diagnosis is critical, is only informational, or
-    /// concerns a drained host. If a drain would help, the advice also says how to move traffic off the host in this
-    /// deployment.
-    fn warn(&mut self, mut diagnosis: Diagnosis) {
-        if !diagnosis.drained.is_empty() {
-            let separator = if diagnosis.advice.is_empty() { "" } else { "; " };
-            let advice = format!("{}{separator}already drained: {}", diagnosis.advice, names(&diagnosis.drained));
-            return self.add(Level::Notice, Diagnosis { advice, alert: None, is_critical: false, ..diagnosis }, None);
+        if !fault.drained.is_empty() {
+            let separator = if advice.is_empty() { "" } else { "; " };
+            *advice += &format!("{separator}already drained: {}", names(&fault.drained));
+            fault.alert = None;
+            fault.is_critical = false;
+            return self.add(Level::Notice, diagnosis, None);
         }
-        let level = match diagnosis.topic {
-            _ if diagnosis.is_critical => Level::Critical,
+        let level = match fault.topic {
+            _ if fault.is_critical => Level::Critical,
             Topic::Unmeasured | Topic::Hint => Level::Notice,
             _ => Level::Warning,
         };
-        let mut next = self.take_out(&diagnosis);
+        let mut next = self.take_out(fault);
         if next.is_some() {
-            diagnosis.advice += "; taking it out also moves the tolerant classes off it";
-        } else if diagnosis.wants_drain
-            && let [node] = &diagnosis.parts[..]
+            *advice += "; taking it out also moves the tolerant classes off it";
+        } else if fault.wants_drain
+            && let [node] = &fault.parts[..]
         {
-            let advice = &diagnosis.advice;
-            diagnosis.advice = match self.mesh.host(node) {
-                _ if self.evidence.is_watching() => format!("take it out of your router; then {advice}"),
-                None => advice.clone(),
-
-                Some(host) if !self.has_replacement(host) => format!("{advice}; no other host can take its traffic"),
+            match self.mesh.host(node) {
+                _ if self.mesh.is_watching => advice.insert_str(0, "take it out of your router; then "),
+                None => {}
+                Some(host) if !self.has_replacement(host) => *advice += "; no other host can take its traffic",
                 Some(host) if !host.is(Role::Decode) && host.engine.is_none() => {
-                    format!("point its clients at another host; then {advice}")
+                    advice.insert_str(0, "point its clients at another host; then ");
                 }
                 Some(_) => {
                     let ttl = Some(OTHERS_FOR.to_owned());
                     next = Some(OrderRequest { host: Some(node.clone()), ttl, ..OrderRequest::of(Action::Drain) });
-                    format!("drain it; then {advice}")
+                    advice.insert_str(0, "drain it; then ");
                 }
-            };
+            }
         }
         self.add(level, diagnosis, next);
     }
@@ -182,105 +200,119 @@ impl<'a> Findings<'a> {
     /// Marks as critical the finding that most likely explains the failed requests. That cause is then listed before
     /// the finding that only says how many requests failed.
     fn raise_likely_cause(&mut self) {
-        let faults = self.all.iter_mut().filter(|it| it.diagnosis.topic <= Topic::Host && it.level != Level::Notice);
+        let faults = self.all.iter_mut().filter(|it| it.topic() <= Topic::Host && it.level != Level::Notice);
         // A bad network mostly delays requests, so a dead engine is the likelier cause.
         let is_network = |topic| matches!(topic, Topic::KvNetwork | Topic::Paths);
-        if let Some(finding) = faults.min_by_key(|it| (it.level, is_network(it.diagnosis.topic), it.diagnosis.topic)) {
+        if let Some(finding) = faults.min_by_key(|it| (it.level, is_network(it.topic()), it.topic())) {
             finding.level = Level::Critical;
+        }
+    }
+
+    /// Reports that every gateway is stopping, drained or starting. One that lacks engines has their findings instead.
+    fn gateways(&mut self) {
+        let mut states = Vec::new();
+        let mut level = Level::Notice;
+        for (node, report) in self.reports.iter().filter(|(_, report)| report.coverage.is_some()) {
+            let state = match report.gateway_unready {
+                None | Some(Unready::NoEngine) => return,
+                Some(Unready::Stopping) => "stopping",
+                Some(Unready::Drained) => "drained",
+                Some(Unready::Starting) => "starting",
+            };
+            if report.gateway_unready == Some(Unready::Stopping) && !self.mesh.is_watching {
+                level = Level::Critical;
+            }
+            states.push((node, state));
+        }
+        if !states.is_empty() {
+            let advice = if level == Level::Critical { "start another gateway" } else { "" };
+            let found = Fault::note(Topic::Admission, "no gateway is ready for new requests", advice);
+            self.add(level, found.with_figures(grouped(states.into_iter())), None);
         }
     }
 
     /// Reports problems with admitting requests to decode hosts. `is_absorbed` means that the gateways still serve
     /// their clients, by queueing requests or by serving them aggregated.
-    fn admission(&mut self, reports: &BTreeMap<&NodeName, &Report>, is_absorbed: bool) {
-        let hosts = &self.mesh.hosts;
-        let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
-        let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
-        let worst = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
-        if self.evidence.diagnoses.iter().any(|it| it.topic == Topic::Membership) {
+    fn admission(&mut self, is_absorbed: bool) {
+        if self.reported().any(|it| it.topic == Topic::Membership) {
             return;
         }
-        if decodes().next().is_none() {
-            let found = Diagnosis::new(Topic::Admission, "the mesh has no decode host")
-                .with_advice("start one, and list a member of this mesh in its mesh.seeds");
-            self.add(Level::Critical, found.with_alert("SeamNoPool"), None);
-        } else if !decodes().any(Host::takes_work) {
-            let is_drained = |host: &&Host| matches!(host.condition, Condition::Draining | Condition::Empty);
-            let is_alive = |host: &&Host| host.engine.as_ref().is_none_or(|engine| engine.state == "up");
-            let drained = decodes().filter(is_drained).find(is_alive);
-            let next =
-                drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
-            let found = Diagnosis::new(Topic::Admission, "no decode host accepts requests")
-                .with_evidence(grouped(decodes().map(|host| (&host.node, host.words.as_str()))))
-                .with_alert("SeamHeadroomNearlyGone");
-            if (is_absorbed || self.evidence.is_watching()) && decodes().any(|host| host.condition == Condition::Full) {
-                self.add(
-                    Level::Warning,
-                    Diagnosis { topic: Topic::Capacity, ..found.with_advice("add engines") },
-                    next,
-                );
-            } else {
-                self.add(Level::Critical, found, next);
-            }
-        } else if let Some((node, its, refusal)) = worst {
-            // Report nothing if the refusals only keep requests off a faulty path, because that fault has its own
-            // finding.
-            if is_absorbed && is_refused_only_for_path_health(refusal, hosts) && self.transfer_faults().next().is_some()
-            {
-                return;
-            }
-            if self.evidence.diagnoses.iter().any(|it| it.is_critical && it.class.as_ref() == Some(&refusal.class)) {
-                return;
-            }
-            let share = format!("{} of {} in the last minute", its.refused, counted(its.decisions, "request"));
-            let found = Diagnosis::new(Topic::Admission, format!("{node} found no decode host for {share}"))
-                .with_evidence(format!("class {}: {}", refusal.class, causes(refusal, hosts)))
-                .with_alert("SeamNoPool");
-            if is_absorbed {
-                self.warn(Diagnosis {
-                    topic: Topic::Capacity,
-                    line: format!("{node} could not split {share}"),
-                    ..found
-                });
-            } else if is_refused_only_for_path_health(refusal, hosts) {
-                let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
-                let found = found.with_advice("switch to advise mode to use the least bad path");
-                self.add(Level::Critical, Diagnosis { topic: Topic::PathScoring, ..found }, Some(advise));
-            } else {
-                self.add(Level::Critical, found, None);
-            }
+        let decodes = Vec::from_iter(self.mesh.hosts.iter().filter(|host| host.is(Role::Decode)));
+        if decodes.is_empty() {
+            let advice = "start one, and list a member of this mesh in its mesh.seeds";
+            let found = Fault::note(Topic::Admission, "the mesh has no decode host", advice);
+            return self.add(Level::Critical, found.with_alert("SeamNoPool"), None);
         }
+        if decodes.iter().any(|host| host.takes_work()) {
+            return self.refusals(is_absorbed);
+        }
+        let drained = decodes.iter().find(|host| host.is_drained() && host.stopped_engine().is_none());
+        let next =
+            drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
+        let is_full = decodes.iter().any(|host| host.condition == Condition::Full);
+        let (level, topic, advice) = if is_full && (is_absorbed || self.mesh.is_watching) {
+            (Level::Warning, Topic::Capacity, "add engines")
+        } else {
+            (Level::Critical, Topic::Admission, "")
+        };
+        let found = Fault::note(topic, "no decode host accepts requests", advice).with_alert("SeamHeadroomNearlyGone");
+        self.add(level, found.with_figures(grouped(decodes.iter().map(|host| (&host.node, &*host.words)))), next);
     }
 
-    /// Adds one finding for each fault that the members' diagnoses, the paths and the hosts' conditions show.
+    /// Reports the host that most often finds no decode host, although some accept requests.
+    fn refusals(&mut self, is_absorbed: bool) {
+        let hosts = &self.mesh.hosts;
+        let refusing = self.reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
+        let worst = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
+        let Some((node, traffic, refusal)) = worst else { return };
+        let is_for_paths = is_refused_only_for_path_health(refusal, hosts);
+        let class = Site::Class(refusal.class.to_string());
+        // A faulty path, and a limit that no path meets, have their own findings.
+        if is_absorbed && is_for_paths && self.has_transfer_fault()
+            || self.reported().any(|it| it.is_critical && it.site == class)
+        {
+            return;
+        }
+        let (level, topic, what, advice) = if is_absorbed {
+            (Level::Warning, Topic::Capacity, "could not split", "")
+        } else if is_for_paths {
+            let advice = "switch to advise mode to use the least bad path";
+            (Level::Critical, Topic::PathScoring, "found no decode host for", advice)
+        } else {
+            (Level::Critical, Topic::Admission, "found no decode host for", "")
+        };
+        let requests = counted(traffic.decisions, "request");
+        let line = format!("{node} {what} {} of {requests} in the last minute", traffic.refused);
+        let found = Fault::note(topic, line, advice).with_figures(format!("class {class}: {}", causes(refusal, hosts)));
+        let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
+        self.add(level, found.with_alert("SeamNoPool"), (topic == Topic::PathScoring).then_some(advise));
+    }
+
+    /// Adds one finding for each fault that the members, the paths and the hosts' conditions show.
     fn merge_faults(&mut self) {
         let mut faults = std::mem::take(&mut self.faults);
-        for diagnosis in &self.evidence.diagnoses {
-            // Probes of a host that is gone say nothing about the network.
-            if diagnosis.topic != Topic::KvNetwork || diagnosis.parts.iter().all(|part| self.is_reachable(part)) {
-                faults.push(diagnosis.clone());
-            }
+        faults.extend(self.reports.values().flat_map(|report| &report.diagnoses).cloned().map(Fault::from));
+        // Probes of a host that is gone say nothing about the network.
+        faults.retain(|it| it.topic != Topic::KvNetwork || it.parts.iter().all(|part| self.is_reachable(part)));
+        // Only a gateway knows whether the wrong output of a drained host still reaches clients.
+        for fault in faults.iter_mut().filter(|it| it.topic != Topic::Output) {
+            fault.drained.extend(self.drained_among(&fault.parts));
         }
-        for fault in &mut faults {
-            self.mark_drained(fault);
-        }
-        locate::locate(&mut faults, &Vec::from_iter(self.mesh.rows.iter().map(|row| row.cells.as_slice())));
-        for fault in merge::merge(faults, MAX_FINDINGS) {
-            self.warn(fault);
+        locate::locate(&mut faults, &self.mesh.rows);
+        for diagnosis in merge::merge(faults, MAX_FINDINGS, self.mesh.now_ms) {
+            self.warn(diagnosis);
         }
     }
 
+    /// Reports a host's condition. Its fault is merged with what the gateways report of the same host.
     fn host(&mut self, host: &Host) {
         let Host { node, words, .. } = host;
-        let about = |topic, line: String| Diagnosis::new(topic, line).blaming([node]);
-        let of_engine = about(Topic::Host, format!("{node}: {words}"));
-        let of_host = about(Topic::Host, format!("{node} is {words}"));
-
-        match host.condition {
-            Condition::Ready | Condition::Full => {}
+        let of_engine = |advice: &str| Fault::note(Topic::Host, format!("{node}: {words}"), advice);
+        let of_host = |advice: &str| Fault::note(Topic::Host, format!("{node} is {words}"), advice);
+        let fault = match host.condition {
+            Condition::Ready | Condition::Full => return,
             Condition::EngineSlow => {
-                let found = of_engine.with_advice(Diagnosis::CHECK_GPU).with_alert("SeamEngineSlow");
-                self.faults.push(Diagnosis { topic: Topic::Speed, wants_drain: true, ..found });
+                Fault { topic: Topic::Speed, wants_drain: true, ..of_engine(CHECK_GPU).with_alert("SeamEngineSlow") }
             }
             Condition::EngineDown => {
                 let Some(engine) = &host.engine else { return };
@@ -292,78 +324,77 @@ impl<'a> Findings<'a> {
                     }
                     _ => "check the engine's log, and restart it",
                 };
-                self.faults
-                    .push(of_engine.with_evidence(&engine.detail).with_advice(advice).with_alert("SeamEngineDown"));
+                of_engine(advice).with_figures(&engine.detail).with_alert("SeamEngineDown")
             }
-            Condition::EngineSilent => {
-                self.faults.push(of_engine.with_advice("check that it is running").with_alert("SeamEngineSilent"))
-            }
+            Condition::EngineSilent => of_engine("check that it is running").with_alert("SeamEngineSilent"),
             Condition::Unanswered => {
-                let found = about(Topic::Agent, format!("{node} {words}"));
-                self.faults.push(found.with_advice("check whether its agent is stalled").with_alert("SeamAgentDown"));
+                Fault::note(Topic::Agent, format!("{node} {words}"), "check whether its agent is stalled")
+                    .with_alert("SeamAgentDown")
             }
-            Condition::Down if self.evidence.coverage.iter().any(|it| it.serving_without_agent.contains(node)) => {
-                let found = about(Topic::Agent, format!("the agent of {node} is {words}"))
-                    .with_evidence("its engine still gets requests");
-                self.faults.push(found.with_advice("restart seam-agent there").with_alert("SeamMembersLost"));
+            Condition::Down if self.coverage().any(|it| it.serving_without_agent.contains(node)) => {
+                let line = format!("the agent of {node} is {words}");
+                let found = Fault::note(Topic::Agent, line, "restart seam-agent there");
+                found.with_figures("its engine still gets requests").with_alert("SeamMembersLost")
             }
-            Condition::Down if self.is_drained(node) => self.faults.push(of_host),
+            Condition::Down if self.is_drained(node) => of_host(""),
             Condition::Down => {
-                let found = of_host.with_advice("check the host's power, its network and its agent");
-                self.faults.push(found.with_alert("SeamMembersLost"));
+                of_host("check the host's power, its network and its agent").with_alert("SeamMembersLost")
             }
             Condition::Recovering => {
-                let found = of_host.with_advice("wait until its engine reports or its earlier leases expire");
-                self.add(Level::Notice, found.with_alert("SeamRecovering"), None);
+                let found = of_host("wait until its engine reports or its earlier leases expire");
+                return self.add(Level::Notice, found.blaming([node]).with_alert("SeamRecovering"), None);
             }
             Condition::Draining | Condition::Empty => {
-                self.add(Level::Notice, of_host, None);
-                if let Some(engine) = host.engine.as_ref().filter(|engine| engine.state != "up") {
-                    let found = about(Topic::Host, format!("{node}: engine {}", engine.state));
-                    self.faults.push(found.with_evidence(&engine.detail));
+                self.add(Level::Notice, of_host("").blaming([node]), None);
+                let Some(engine) = host.stopped_engine() else { return };
+                Fault::note(Topic::Host, format!("{node}: engine {}", engine.state), "").with_figures(&engine.detail)
+            }
+        };
+        self.faults.push(fault.blaming([node]));
+    }
+
+    /// Reports the problems of the members themselves, each with all members that have it.
+    fn agents(&mut self) {
+        let mut problems = BTreeMap::<(Topic, &str, &str, Option<&str>), Vec<&NodeName>>::new();
+        for (node, report) in self.reports {
+            let Traffic { dropped, journal_lost, .. } = report.traffic;
+            for (is_present, problem, advice, alert) in [
+                (
+                    report.frozen,
+                    "the agent stalls too often to measure path latency",
+                    "give it more CPU",
+                    "SeamNodeFrozen",
+                ),
+                (
+                    dropped > 0,
+                    "a full queue dropped work in the last minute",
+                    "see seam_queue_dropped_total",
+                    "SeamQueueDropped",
+                ),
+                (journal_lost > 0, "the journal lost entries in the last minute", FREE_DISK, "SeamJournalGaps"),
+            ] {
+                if is_present {
+                    problems.entry((Topic::Agent, problem, advice, Some(alert))).or_default().push(node);
                 }
             }
-        }
-    }
-
-    /// Adds a single warning for a problem that all of `nodes` have. If all of them are drained, adds a notice instead.
-    fn warn_of(&mut self, nodes: &[&NodeName], mut diagnosis: Diagnosis) {
-        if nodes.iter().all(|node| self.is_drained(node)) {
-            diagnosis.drained.extend(nodes.iter().copied().cloned());
-        }
-        self.warn(diagnosis);
-    }
-
-    fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
-        let which =
-            |is: fn(&Report) -> bool| Vec::from_iter(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| *node));
-        let frozen = which(|it| it.frozen);
-        let dropping = which(|it| it.traffic.dropped > 0);
-        if !frozen.is_empty() {
-            let line = format!("{}: the agent stalls too often to measure path latency", names(&frozen));
-            let found = Diagnosis::new(Topic::Agent, line).with_advice("give it more CPU");
-            self.warn_of(&frozen, found.with_alert("SeamNodeFrozen"));
-        }
-        if !dropping.is_empty() {
-            let line = format!("{}: a full queue dropped work in the last minute", names(&dropping));
-            let found = Diagnosis::new(Topic::Agent, line).with_advice("see seam_queue_dropped_total");
-            self.warn_of(&dropping, found.with_alert("SeamQueueDropped"));
-        }
-        let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
-        for (node, report) in reports {
             for note in &report.setup_notes {
-                notes.entry(note).or_default().push(node);
+                problems.entry((Topic::Other, note, "", None)).or_default().push(node);
             }
         }
-        for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
-            self.warn_of(&nodes, Diagnosis::new(Topic::Other, format!("{}: {note}", names(&nodes))));
+        for ((topic, problem, advice, alert), nodes) in problems.into_iter().take(MAX_FINDINGS) {
+            let mut found = Fault::note(topic, format!("{}: {problem}", names(&nodes)), advice);
+            found.alert = alert.map(str::to_owned);
+            if nodes.iter().all(|node| self.is_drained(node)) {
+                found.drained.extend(nodes.into_iter().cloned());
+            }
+            self.warn(found);
         }
     }
 
     /// Reports the engines and paths that have no recent measurements, and whose health is therefore unknown.
     fn unmeasured(&mut self) {
-        let is_unexplained = |node: &NodeName| self.all.iter().all(|it| !it.diagnosis.parts.contains(node));
-        let engines = self.evidence.coverage.iter().flat_map(|it| &it.unmeasured).filter(|node| is_unexplained(node));
+        let is_unexplained = |node: &NodeName| self.all.iter().all(|it| !it.diagnosis.fault.parts.contains(node));
+        let engines = self.coverage().flat_map(|it| &it.unmeasured).filter(|node| is_unexplained(node));
         let engines = names(BTreeSet::from_iter(engines));
         let doubted = self
             .cells()
@@ -371,13 +402,14 @@ impl<'a> Findings<'a> {
         let paths = names(doubted.map(|(source, cell)| format!("{source}>{}", cell.to)));
         let no_traffic =
             format!("no request and no passed output check in the last {} minutes", Coverage::VALID_MINUTES);
-        for (which, evidence, advice) in [
+        for (which, figures, advice) in [
             (engines, no_traffic.as_str(), "run seamctl check"),
             (paths, "too few recent probes", "run seamctl paths --all"),
         ] {
             if !which.is_empty() {
-                let found = Diagnosis::new(Topic::Unmeasured, format!("not measured: {which}"));
-                self.warn(found.with_evidence(evidence).with_advice(advice));
+                self.warn(
+                    Fault::note(Topic::Unmeasured, format!("not measured: {which}"), advice).with_figures(figures),
+                );
             }
         }
     }

@@ -5,8 +5,8 @@ use seam_types::api::{EngineLine, MemberLine};
 use seam_types::model::{NodeName, PoolName, Role, coded};
 use serde::{Deserialize, Serialize};
 
+use super::Report;
 use super::text::since;
-use super::{Heard, Report};
 
 /// A host counts as empty only after it has been draining for this many milliseconds. Engines are polled twice a
 /// second, so an earlier report may miss requests that started just before the drain.
@@ -65,13 +65,13 @@ pub struct Host {
 
 impl Host {
     /// Combines a member's gossip with its report. `gone_ms` is when the member went down, if it is down.
-    pub(super) fn of(member: &MemberLine, heard: &Heard, gone_ms: Option<u64>, now_ms: u64) -> Self {
+    pub(super) fn of(member: &MemberLine, own: Option<&Report>, gone_ms: Option<u64>, now_ms: u64) -> Self {
         let gossip = Report { sessions: member.sessions, recovering: member.recovering, ..Report::default() };
-        let report = heard.report().unwrap_or(&gossip);
-        let (condition, words) = match heard {
+        let report = own.unwrap_or(&gossip);
+        let (condition, words) = match own {
             _ if member.state == "down" => (Condition::Down, format!("down{}", since(gone_ms, now_ms))),
-            Heard::Nothing => (Condition::Unanswered, "does not answer".to_owned()),
-            Heard::Report(_) => condition(report, now_ms),
+            None => (Condition::Unanswered, "does not answer".to_owned()),
+            Some(_) => condition(report, now_ms),
         };
         let engine = report.engine.as_ref().or(member.engine.as_ref());
         let is_engine_down = engine.is_some_and(|engine| engine.state != "up");
@@ -94,6 +94,15 @@ impl Host {
     #[must_use]
     pub fn takes_work(&self) -> bool {
         matches!(self.condition, Condition::Ready | Condition::EngineSlow | Condition::EngineSilent)
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        matches!(self.condition, Condition::Draining | Condition::Empty)
+    }
+
+    /// Its engine, unless that is up.
+    pub(super) fn stopped_engine(&self) -> Option<&EngineLine> {
+        self.engine.as_ref().filter(|engine| engine.state != "up")
     }
 
     /// Whether it has this role.

@@ -11,7 +11,6 @@
 pub mod attainment;
 mod capacity;
 pub mod engines;
-mod evidence;
 pub mod failures;
 mod findings;
 pub mod found;
@@ -32,17 +31,14 @@ pub mod unknown;
 pub mod why;
 
 pub use capacity::Capacity;
-use evidence::Evidence;
 pub use findings::{Finding, Level};
 pub use host::{Condition, Host};
 pub use order::{BadOrder, MAX_REASON, OrderLine, OrderRequest, Ordered};
-pub use overview::{Answer, Heard, Overview, Row};
-pub use paths::{Cell, Doubt, PathDetail, Paths, reading};
-pub use paths::{CellReading, Readings};
-pub use registry::EVERY_INCARNATION;
-pub use registry::{Book, MAX_ORDERS, Taken};
+pub use overview::{Answer, Overview, Row};
+pub use paths::{Cell, CellReading, Doubt, PathDetail, Paths, Readings, reading};
+pub use registry::{Book, EVERY_INCARNATION, MAX_ORDERS, Taken};
 pub use report::{Decided, Decisions, HISTORY_MS, Happening, Kind, Refusal, Report, Traffic};
-pub use text::clock;
+pub use text::{clock, worded};
 pub use why::Why;
 
 #[cfg(test)]

@@ -1,11 +1,13 @@
 //! Merges all host reports into one overview: hosts, the path matrix, the last hour's events, and findings.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use seam_cores::nics::NicsByHost;
+use seam_router::Coverage;
 use seam_types::api::MemberLine;
 use seam_types::diagnosis::{Topic, names};
-use seam_types::model::{Action, NodeName, Role};
+use seam_types::model::{Action, NodeName, Order, Role};
 use serde::{Deserialize, Serialize};
 
 use super::attainment::Attainment;
@@ -13,9 +15,7 @@ use super::capacity::Capacity;
 use super::findings::{Findings, listed};
 use super::text::{clock, counted};
 use super::unknown::AssumedGbps;
-use super::{
-    Cell, Condition, Evidence, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Readings, Report, Traffic,
-};
+use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Readings, Report, Traffic};
 
 /// The history shows at most this many path events, and at most this many other events.
 const MAX_SHOWN: usize = 1_000;
@@ -23,33 +23,6 @@ const MAX_SHOWN: usize = 1_000;
 const NEWEST: usize = 4;
 /// Milliseconds for which a member that went down stays listed.
 const GONE_FOR_MS: u64 = 600_000;
-// The prefixes of the answers that report no problem.
-const NO_BAD_PATH: &str = "none of";
-const NOT_SEAM: &str = "no: path scoring is not keeping requests from hosts with capacity";
-const ADMITTED: &str = "requests are admitted:";
-const NO_DRAIN: &str = "none: no drain would help";
-const NO_CHANGE: &str = "nothing in the last hour";
-// An answer that contains one of these caveats is not an all-clear, even if it has one of the prefixes above.
-const NO_REPORT: &str = "no report from";
-const NO_RESPONSE: &str = "with a host that does not answer or is frozen";
-
-/// The result of asking a member for its report.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Heard {
-    /// The member's report.
-    Report(Box<Report>),
-    /// No response before the timeout.
-    Nothing,
-}
-
-impl Heard {
-    pub(super) fn report(&self) -> Option<&Report> {
-        match self {
-            Self::Report(report) => Some(report),
-            Self::Nothing => None,
-        }
-    }
-}
 
 /// `GET /v1/mesh`. Timestamps are milliseconds since the Unix epoch on the serving agent's clock; times in text are
 /// UTC.
@@ -122,84 +95,18 @@ pub struct Answer {
     pub answer: String,
 }
 
-impl Answer {
-    /// Whether the answer only says that nothing is wrong, or that nothing has changed.
-    #[must_use]
-    pub fn is_all_clear(&self) -> bool {
-        [NO_BAD_PATH, NOT_SEAM, ADMITTED, NO_DRAIN, NO_CHANGE].iter().any(|start| self.answer.starts_with(start))
-            && ![NO_REPORT, NO_RESPONSE].iter().any(|caveat| self.answer.contains(caveat))
-    }
-}
-
 impl Overview {
-    /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the name
-    /// of the agent that queried the members, and its current time. `drained` has the hosts that are known to be drained,
-    /// even if they send no report.
+    /// Builds the overview from the members' reports, the orders in effect and the local history. `by` has queried the
+    /// members at `now_ms`, and those that did not respond in time have no report. `drained` has the hosts that are known
+    /// to be drained.
     #[must_use]
     pub fn of(
-        asked: (NodeName, u64),
-        mut members: Vec<(MemberLine, Heard)>,
+        (by, now_ms): (NodeName, u64),
+        mut members: Vec<(MemberLine, Option<Report>)>,
         drained: BTreeSet<NodeName>,
         orders: Vec<OrderLine>,
         history: Vec<Happening>,
     ) -> Self {
-        let mut evidence = Evidence { drained, ..Evidence::default() };
-        for (member, heard) in &mut members {
-            if let Heard::Report(report) = heard {
-                evidence.take_from(&member.node, report);
-            }
-        }
-        let mesh = Self::with_evidence(asked, members, &evidence, orders, history);
-        Self { nics: evidence.nics, readings: evidence.readings, ..mesh }
-    }
-
-    /// As [`of`](Self::of), once the evidence has been taken from the reports.
-    pub(crate) fn with_evidence(
-        (by, now_ms): (NodeName, u64),
-        mut members: Vec<(MemberLine, Heard)>,
-        evidence: &Evidence,
-        mut orders: Vec<OrderLine>,
-        mut history: Vec<Happening>,
-    ) -> Self {
-        members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
-        let mut rows = Vec::new();
-        let mut traffic = Traffic::default();
-        let mut assumed_gbps = AssumedGbps::new();
-        let mut kv_network = BTreeMap::new();
-        let mut attainment = Vec::new();
-        let mut model_uses = Vec::new();
-        for (member, heard) in &mut members {
-            let Heard::Report(report) = heard else { continue };
-            **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
-            history.append(&mut report.history);
-            attainment.append(&mut report.attainment);
-            model_uses.append(&mut report.model_uses);
-            traffic = traffic.with(report.traffic, u64::saturating_add);
-            if !report.assumed_gbps.is_empty() {
-                assumed_gbps.insert(member.node.clone(), std::mem::take(&mut report.assumed_gbps));
-            }
-            if let Some(line) = report.kv_network.take() {
-                kv_network.insert(member.node.clone(), line);
-            }
-            // Leave out the paths from a host that only decodes. It may measure them, but sends no KV caches on them.
-            if member.roles != [Role::Decode] && !report.cells.is_empty() {
-                rows.push(Row { source: member.node.clone(), cells: std::mem::take(&mut report.cells) });
-            }
-        }
-        let history = last_hour(history, now_ms);
-        let host = |(member, heard): &(MemberLine, Heard)| {
-            let gone =
-                || history.iter().find(|one| one.kind == Kind::Gone && one.node == member.node).map(|one| one.ts);
-            let gone_ms = (member.state == "down").then(gone).flatten();
-            let host = Host::of(member, heard, gone_ms, now_ms);
-            let is_recent = gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS);
-            (host.condition != Condition::Down || is_recent).then_some(host)
-        };
-        let generation_of =
-            |node: &NodeName| members.iter().find(|(it, _)| it.node == *node).map(|(it, _)| it.generation);
-        orders.retain(|line| {
-            line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(generation_of)
-        });
         let mut mesh = Self {
             by,
             now_ms,
@@ -208,35 +115,74 @@ impl Overview {
             findings: Vec::new(),
             answers: Vec::new(),
             all_clear: Vec::new(),
-            is_watching: evidence.is_watching(),
-            traffic,
-            attainment: Attainment::merge(attainment),
-            capacity: Capacity::merge(model_uses),
-            hosts: members.iter().filter_map(host).collect(),
-            rows,
+            is_watching: false,
+            traffic: Traffic::default(),
+            attainment: Vec::new(),
+            capacity: Vec::new(),
+            hosts: Vec::new(),
+            rows: Vec::new(),
             readings: Readings::new(),
-            assumed_gbps,
+            assumed_gbps: AssumedGbps::new(),
             nics: NicsByHost::new(),
-            kv_network,
+            kv_network: BTreeMap::new(),
             orders,
             older: Vec::new(),
             history,
         };
-        let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
-        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), evidence);
+        members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
+        for (member, report) in &mut members {
+            if let Some(report) = report {
+                mesh.take_from(member, report);
+            }
+            let is_outdated = |order: &Order| order.life.is_some_and(|life| life < member.generation);
+            mesh.orders.retain(|line| line.order.host.as_ref() != Some(&member.node) || !is_outdated(&line.order));
+        }
+        keep_last_hour(&mut mesh.history, now_ms);
+        let mut reports = BTreeMap::new();
+        for (member, report) in members {
+            let gone_ms =
+                mesh.history.iter().find(|it| it.kind == Kind::Gone && it.node == member.node).map(|it| it.ts);
+            if member.state != "down" || gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS) {
+                mesh.hosts.push(Host::of(&member, report.as_ref(), gone_ms, now_ms));
+            }
+            reports.extend(report.map(|report| (member.node, report)));
+        }
+        let coverage = Vec::from_iter(reports.values().filter_map(|report| report.coverage.as_ref()));
+        mesh.is_watching = !coverage.is_empty() && coverage.iter().all(|it| it.is_watching);
+        mesh.attainment = Attainment::merge(reports.values().flat_map(|report| report.attainment.clone()));
+        mesh.capacity = Capacity::merge(reports.values().flat_map(|report| report.model_uses.clone()));
+        mesh.findings = Findings::of(&mesh, &reports, &drained);
         // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
         // would also report these engines as down.
-        for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
-            if evidence.excluded_engines.contains(&host.node) {
-                host.condition = Condition::EngineDown;
-                host.words = "wrong output".to_owned();
-            }
+        let excluded = BTreeSet::from_iter(reports.values().flat_map(|report| &report.excluded_engines));
+        for host in mesh.hosts.iter_mut().filter(|host| host.takes_work() && excluded.contains(&host.node)) {
+            host.condition = Condition::EngineDown;
+            host.words = "wrong output".to_owned();
         }
-        mesh.answers = mesh.answers(&findings);
-        mesh.headline = mesh.headline(&findings, evidence);
-        mesh.all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
-        mesh.findings = findings;
+        mesh.headline = mesh.headline(&coverage);
+        mesh.answer_questions();
         mesh
+    }
+
+    /// Moves the parts of a report that the overview lists.
+    fn take_from(&mut self, MemberLine { node, roles, .. }: &MemberLine, report: &mut Report) {
+        report.shift_to_clock(self.now_ms);
+        self.history.append(&mut report.history);
+        self.traffic = self.traffic.with(report.traffic, u64::saturating_add);
+        self.kv_network.extend(report.kv_network.take().map(|line| (node.clone(), line)));
+        if !report.assumed_gbps.is_empty() {
+            self.assumed_gbps.insert(node.clone(), take(&mut report.assumed_gbps));
+        }
+        if !report.nics.is_empty() {
+            self.nics.insert(node.clone(), take(&mut report.nics));
+        }
+        if !report.readings.is_empty() {
+            self.readings.insert(node.clone(), take(&mut report.readings));
+        }
+        // Leave out the paths from a host that only decodes. It may measure them, but sends no KV caches on them.
+        if *roles != [Role::Decode] && !report.cells.is_empty() {
+            self.rows.push(Row { source: node.clone(), cells: take(&mut report.cells) });
+        }
     }
 
     /// A member by its name.
@@ -245,29 +191,29 @@ impl Overview {
         self.hosts.get(self.hosts.binary_search_by(|host| host.node.cmp(node)).ok()?)
     }
 
-    fn headline(&self, findings: &[Finding], evidence: &Evidence) -> String {
-        if let Some(finding) = findings.iter().find(|finding| finding.level != Level::Notice) {
+    fn headline(&self, coverage: &[&Coverage]) -> String {
+        if let Some(finding) = self.findings.iter().find(|finding| finding.level != Level::Notice) {
             return finding.text.clone();
         }
         // A fully drained host outranks other notices, because an operator is probably waiting to stop it.
         if let Some(host) = self.hosts.iter().find(|host| host.condition == Condition::Empty) {
             return format!("{} is {}", host.node, host.words);
         }
-        if let Some(finding) = findings.iter().find(|it| matches!(it.diagnosis.topic, Topic::Paths | Topic::Unmeasured))
-        {
+        let is_not_well = |it: &&Finding| matches!(it.topic(), Topic::Admission | Topic::Paths | Topic::Unmeasured);
+        if let Some(finding) = self.findings.iter().find(is_not_well) {
             return finding.text.clone();
         }
         if let Some(shortfall) = self.attainment.iter().find_map(Attainment::shortfall) {
             return format!("no fault is known, but {shortfall}{}", self.missing_reports_note());
         }
         let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
-        let checked = evidence.coverage.iter().filter_map(|it| Some((it.engines, it.passed_within_ms?))).max();
+        let checked = coverage.iter().filter_map(|it| Some((it.engines, it.passed_within_ms?))).max();
         let basis = match checked {
             _ if requests == 0 && decisions > 0 => {
                 format!("{} a minute, {refused} refused", counted(decisions, "decision"))
             }
             Some((engines, ms)) if requests == 0 => {
-                let engines = counted(engines, if evidence.is_watching() { "watched engine" } else { "engine" });
+                let engines = counted(engines, if self.is_watching { "watched engine" } else { "engine" });
                 format!("{engines} passed the output check in the last {} s", (ms / 10_000 + 1) * 10)
             }
             _ => format!("{} a minute, {retried} retried", counted(requests, "request")),
@@ -279,52 +225,63 @@ impl Overview {
     fn missing_reports_note(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
         let hosts = names(silent);
-        if hosts.is_empty() { hosts } else { format!("; {NO_REPORT}: {hosts}") }
+        if hosts.is_empty() { hosts } else { format!("; no report from: {hosts}") }
     }
 
-    fn answers(&self, findings: &[Finding]) -> Vec<Answer> {
-        let first = |is: &dyn Fn(Topic, &Finding) -> bool| {
-            let mut found = findings.iter().filter(|finding| is(finding.diagnosis.topic, finding));
-            let text = &found.next()?.text;
-            Some(match found.count() {
-                0 => text.clone(),
-                more => format!("{text} (and {more} more)"),
-            })
-        };
-        let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
+    /// The text of the first finding that passes `test`, and the number of the others that do.
+    fn first_finding(&self, test: impl Fn(&Finding) -> bool) -> Option<String> {
+        let mut found = self.findings.iter().filter(|finding| test(finding));
+        let text = &found.next()?.text;
+        Some(match found.count() {
+            0 => text.clone(),
+            more => format!("{text} (and {more} more)"),
+        })
+    }
+
+    /// Adds an answer: the finding if there is one, and otherwise `summary`. That is no all-clear while reports are
+    /// missing.
+    fn answer(&mut self, question: &str, finding: Option<String>, summary: String) {
         let caveat = self.missing_reports_note();
+        if finding.is_none() && caveat.is_empty() {
+            self.all_clear.push(question.to_owned());
+        }
+        self.answers.push(Answer { question: question.to_owned(), answer: finding.unwrap_or(summary + &caveat) });
+    }
+
+    fn answer_questions(&mut self) {
+        let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
+        let path = self.first_finding(|it| matches!(it.topic(), Topic::KvNetwork | Topic::Paths));
+        self.answer("Which path is bad, and whose fault is it?", path, self.no_bad_path_summary());
+        if self.rows.iter().flat_map(|row| &row.cells).any(Cell::is_bad) {
+            self.all_clear.clear();
+        }
+
+        let scoring = self.first_finding(|it| it.topic() == Topic::PathScoring).map(|text| format!("yes: {text}"));
+        let agent = self.first_finding(|it| it.topic() == Topic::Agent).map(|text| format!("possibly: {text}"));
+        let mut not_seam = "no: path scoring is not keeping requests from hosts with capacity".to_owned();
+        if let Some(us) = route_us.checked_div(routes) {
+            not_seam += &format!(", and routing a request takes {:.1} ms", us as f64 / 1e3);
+        }
+        self.answer("Is Seam the problem?", scoring.or(agent), not_seam);
+
+        let has_cause = self.findings.iter().any(|it| it.topic() == Topic::Output);
+        let refusal = self.first_finding(|it| {
+            matches!(it.topic(), Topic::PathScoring | Topic::Admission) || it.topic() == Topic::Failures && !has_cause
+        });
+        let decodes = Vec::from_iter(self.hosts.iter().filter(|host| host.is(Role::Decode)));
+        let taking = decodes.iter().filter(|host| host.takes_work()).count();
+        let hosts = format!("{taking} of {} decode hosts accept requests", decodes.len());
         let decided = format!("{refused} of {} in the last minute found no host", counted(decisions, "decision"));
-        let seam = first(&|topic, _| topic == Topic::PathScoring).map(|text| format!("yes: {text}"));
-        let seam = seam.or_else(|| first(&|topic, _| topic == Topic::Agent).map(|text| format!("possibly: {text}")));
-        let seam = seam.unwrap_or_else(|| {
-            let took = route_us
-                .checked_div(routes)
-                .map(|us| format!(", and routing a request takes {:.1} ms", us as f64 / 1e3));
-            format!("{NOT_SEAM}{}{caveat}", took.unwrap_or_default())
-        });
-        let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
-        let taking = decodes().filter(|host| host.takes_work()).count();
-        let all = decodes().count();
-        let has_cause = findings.iter().any(|it| it.diagnosis.topic == Topic::Output);
-        let is_refusal =
-            |topic| matches!(topic, Topic::PathScoring | Topic::Admission) || topic == Topic::Failures && !has_cause;
-        let admitted = first(&|topic, _| is_refusal(topic)).unwrap_or_else(|| {
-            format!("{ADMITTED} {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
-        });
-        let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
-        [
-            (
-                "Which path is bad, and whose fault is it?",
-                first(&|topic, _| matches!(topic, Topic::KvNetwork | Topic::Paths))
-                    .unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
-            ),
-            ("Is Seam the problem?", seam),
-            ("Why is nothing admitted?", admitted),
-            ("Which host do I drain?", drain.unwrap_or_else(|| format!("{NO_DRAIN}{caveat}"))),
-            ("What changed?", self.changes()),
-        ]
-        .map(|(question, answer)| Answer { question: question.to_owned(), answer })
-        .into()
+        self.answer("Why is nothing admitted?", refusal, format!("requests are admitted: {hosts}, and {decided}"));
+
+        let drain = self.first_finding(|it| it.next.as_ref().is_some_and(|next| next.action == Action::Drain));
+        self.answer("Which host do I drain?", drain, "none: no drain would help".to_owned());
+
+        let question = "What changed?".to_owned();
+        if self.history.is_empty() {
+            self.all_clear.push(question.clone());
+        }
+        self.answers.push(Answer { question, answer: self.changes() });
     }
 
     fn no_bad_path_summary(&self) -> String {
@@ -335,8 +292,8 @@ impl Overview {
         };
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
-        let away = some(Cell::is_bad, NO_RESPONSE);
-        format!("{NO_BAD_PATH} {}{out}{doubted}{away}", counted(cells().count() as u64, "host pair"))
+        let away = some(Cell::is_bad, "with a host that does not answer or is frozen");
+        format!("none of {}{out}{doubted}{away}", counted(cells().count() as u64, "host pair"))
     }
 
     fn changes(&self) -> String {
@@ -347,12 +304,12 @@ impl Overview {
             format!("{}, the last at {}", counted(paths.len() as u64, "path state change"), clock(last.ts))
         });
         let parts: Vec<String> = newest.chain(more).chain(paths).collect();
-        if parts.is_empty() { NO_CHANGE.to_owned() } else { parts.join("; ") }
+        if parts.is_empty() { "nothing in the last hour".to_owned() } else { parts.join("; ") }
     }
 }
 
 /// Sorts events newest first, removes duplicates, and applies the age and count limits.
-fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
+fn keep_last_hour(history: &mut Vec<Happening>, now_ms: u64) {
     history.sort_by(|one, other| other.cmp(one));
     history.dedup();
     let mut paths = 0;
@@ -362,5 +319,4 @@ fn last_hour(mut history: Vec<Happening>, now_ms: u64) -> Vec<Happening> {
         *shown += 1;
         *shown <= MAX_SHOWN && now_ms.saturating_sub(one.ts) <= HISTORY_MS
     });
-    history
 }

@@ -7,12 +7,11 @@ use seam_engines::connector::Connector;
 use seam_router::{EndpointName, Fleet, MatrixCell, PathFinding, Resolution, Rules, engine_path};
 use seam_types::api::{OverrideLine, PathLine};
 use seam_types::core::{Mono, Now};
-use seam_types::diagnosis::Diagnosis;
+use seam_types::diagnosis::Fault;
 use seam_types::model::{Blame, Evidence, NodeName, PathHealth, PathId, WorkloadName};
 use seam_types::stats::quantile;
 use serde::{Deserialize, Serialize};
 
-use super::text::since;
 use super::{Doubt, PathDetail};
 
 /// The most entries in one response.
@@ -49,10 +48,10 @@ pub struct EnginePair {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hosts: Option<(NodeName, NodeName)>,
     /// The engines' KV connector, if it is known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub connector: Option<Connector>,
     /// The durations of the two engines' recent transfers; `None` in an entry for specific ranks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub transfers: Option<TransferTimes>,
     /// The age of the latest transfer that finished on time; `None` if there is no recent one.
     pub age_ms: Option<u64>,
@@ -97,7 +96,7 @@ pub struct PairFault {
     /// What was measured, as text.
     pub evidence: String,
     /// Where the fault lies, if the path is gray.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub blame: Option<Blame>,
     /// The classes whose limits it exceeds.
     pub inadmissible_for: Vec<WorkloadName>,
@@ -208,6 +207,8 @@ pub struct PathReporter {
 impl PathReporter {
     pub fn pair(&self, fleet: &Fleet, cell: MatrixCell) -> EnginePair {
         let MatrixCell { path, from, to, hosts, connector, measured_at, samples, fault } = cell;
+        let exceeded =
+            self.classes.iter().filter(|(_, limits)| !fleet.paths.assess(path, (*limits).into()).is_admissible);
         EnginePair {
             prefill: from.engine,
             decode: to.engine,
@@ -222,31 +223,18 @@ impl PathReporter {
                 since_ms: fault.since.map(|at| self.wall_ms(at)),
                 evidence: fault.evidence,
                 blame: fault.blame,
-                inadmissible_for: self
-                    .classes_where(|limits| !fleet.paths.assess(path, limits.into()).is_admissible)
-                    .cloned()
-                    .collect(),
+                inadmissible_for: exceeded.map(|(name, _)| name.clone()).collect(),
             }),
             samples,
             taken_out: None,
         }
     }
 
-    /// Turns a finding into a diagnosis, and adds its start time and the classes that avoid its paths.
-    pub fn diagnose(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Diagnosis {
+    /// The fault of a finding, with its start and the classes that avoid its paths.
+    pub fn fault(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Fault {
         let effect = fleet.effect_on_classes(finding, rules, &self.classes, &self.in_use);
-        let mut found = finding.diagnosis();
-        found.line += &self.since(finding.since);
-        found.evidence = format!("{}; {effect}", found.evidence);
-        found
-    }
-
-    fn since(&self, at: Mono) -> String {
-        since(Some(self.wall_ms(at)), self.now.wall_ms)
-    }
-
-    fn classes_where(&self, test: impl Fn(Limits) -> bool) -> impl Iterator<Item = &WorkloadName> {
-        self.classes.iter().filter(move |(_, limits)| test(*limits)).map(|(name, _)| name)
+        let figures = format!("{}; {effect}", finding.fault.figures);
+        Fault { since_ms: Some(self.wall_ms(finding.since)), figures, ..finding.fault.clone() }
     }
 
     fn wall_ms(&self, at: Mono) -> u64 {
@@ -265,7 +253,7 @@ mod tests {
     fn the_start_of_a_fault_is_shown_on_the_wall_clock() {
         let start = Mono::default().plus_ms(5_000);
         let now = Now { mono: start.plus_ms(600_000), wall_ms: 3_600_000 };
-        assert_eq!(PathReporter { classes: Vec::new(), in_use: BTreeSet::new(), now }.since(start), " since 00:50");
+        assert_eq!(PathReporter { classes: Vec::new(), in_use: BTreeSet::new(), now }.wall_ms(start), 3_000_000);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use seam_cores::nics::Nic;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
 use seam_router::{Coverage, ModelUse};
-use seam_types::api::EngineLine;
+use seam_types::api::{EngineLine, Unready};
 use seam_types::diagnosis::Diagnosis;
 use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reason, RequestId, WorkloadName};
 use serde::{Deserialize, Serialize};
@@ -62,46 +62,38 @@ pub struct Report {
     /// Its events, newest first.
     pub history: Vec<Happening>,
     /// The gateway's recent request failures; `None` if this host has no gateway.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub failures: Option<Failures>,
     /// The engines that its gateway excludes for wrong output.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub excluded_engines: Vec<NodeName>,
     /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub assumed_gbps: BTreeMap<RailName, f64>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nics: Vec<Nic>,
     /// One line on what carries this host's KV caches and what is probed.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub kv_network: Option<String>,
     /// The problems that this host has diagnosed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub diagnoses: Vec<Diagnosis>,
     /// `None` if this host has no gateway.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub coverage: Option<Coverage>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    /// Why its gateway fails the readiness check, if it does.
+    pub gateway_unready: Option<Unready>,
     pub readings: BTreeMap<NodeName, CellReading>,
     /// The gateway's classes that have had judged requests in the last hour.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub attainment: Vec<Attainment>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub model_uses: Vec<ModelUse>,
 }
 
 impl Report {
     /// Shifts all timestamps to the clock that reads `now_ms`.
-    pub(super) fn shifted_to_clock(mut self, now_ms: u64) -> Self {
+    pub(super) fn shift_to_clock(&mut self, now_ms: u64) {
         let own_ms = std::mem::replace(&mut self.now_ms, now_ms);
         if own_ms.abs_diff(now_ms) > SAME_CLOCK_MS {
             let since = [&mut self.engine_since_ms, &mut self.silent_since_ms, &mut self.draining_since_ms];
-            let since = since.into_iter().chain(self.cells.iter_mut().map(|cell| &mut cell.since_ms)).flatten();
+            let since = since.into_iter().chain(self.cells.iter_mut().map(|cell| &mut cell.since_ms));
+            let since = since.chain(self.diagnoses.iter_mut().map(|it| &mut it.fault.since_ms)).flatten();
             for ms in since.chain(self.history.iter_mut().map(|one| &mut one.ts)) {
                 *ms = ms.saturating_add(now_ms).saturating_sub(own_ms);
             }
         }
-        self
     }
 }
 
@@ -123,8 +115,10 @@ pub struct Traffic {
     pub routes: u64,
     /// Total microseconds spent on those route requests, including their leases.
     pub route_us: u64,
-    /// Items dropped by bounded queues.
+    /// Items dropped by bounded queues, other than the journal's.
     pub dropped: u64,
+    /// Entries that are missing from the journal.
+    pub journal_lost: u64,
 }
 
 impl Traffic {
@@ -140,6 +134,7 @@ impl Traffic {
             routes: both(self.routes, other.routes),
             route_us: both(self.route_us, other.route_us),
             dropped: both(self.dropped, other.dropped),
+            journal_lost: both(self.journal_lost, other.journal_lost),
         }
     }
 }

@@ -5,11 +5,14 @@ mod drains;
 mod merging;
 mod shared;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use proptest::prelude::*;
+use seam_cores::nics::NicsByHost;
 use seam_router::Coverage;
 use seam_types::api::MemberLine;
 use seam_types::core::{Mono, Now};
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
+use seam_types::diagnosis::{Cause, Fault, Lateness, Sensor, Site, Suspicion, Symptom, Topic, Trouble};
 use seam_types::model::{Action, Mode, NodeName, Order, PathId};
 use serde_json::{Value, json};
 
@@ -28,27 +31,62 @@ fn at(seconds: u64) -> Now {
 }
 
 /// Builds a member with its report. A name that starts with `p` is a prefill host, any other a decode host.
-fn member(name: &str, mut report: Value) -> (MemberLine, Heard) {
+fn member(name: &str, mut report: Value) -> (MemberLine, Option<Report>) {
     let role = if name.starts_with('p') { "prefill" } else { "decode" };
     let line =
         json!({"node": name, "generation": 1, "state": "alive", "mesh_addr": "", "roles": [role], "draining": false});
-    let heard = match report.as_object_mut() {
+    let report = match report.as_object_mut() {
         Some(fields) => {
             fields.entry("now_ms").or_insert(NOW_MS.into());
-            Heard::Report(serde_json::from_value(report).unwrap())
+            Some(serde_json::from_value(report).unwrap())
         }
-        None => Heard::Nothing,
+        None => None,
     };
-    (serde_json::from_value(line).unwrap(), heard)
+    (serde_json::from_value(line).unwrap(), report)
 }
 
 fn mesh(members: impl IntoIterator<Item = (&'static str, Value)>) -> Overview {
     mesh_with(members, &Evidence::default())
 }
 
+/// What a test adds to the members' reports. The first member reports whatever names no host.
+#[derive(Default)]
+struct Evidence {
+    faults: Vec<Fault>,
+    coverage: Option<Coverage>,
+    excluded_engines: Vec<NodeName>,
+    failures: BTreeMap<NodeName, failures::Failures>,
+    nics: NicsByHost,
+    readings: Readings,
+    drained: BTreeSet<NodeName>,
+}
+
 fn mesh_with(members: impl IntoIterator<Item = (&'static str, Value)>, evidence: &Evidence) -> Overview {
-    let members = members.into_iter().map(|(name, report)| member(name, report)).collect();
-    Overview::with_evidence((node("p0"), NOW_MS), members, evidence, Vec::new(), Vec::new())
+    let mut members = Vec::from_iter(members.into_iter().map(|(name, report)| member(name, report)));
+    for (index, (MemberLine { node, .. }, report)) in members.iter_mut().enumerate() {
+        let Some(report) = report else { continue };
+        if index == 0 {
+            // Faults reach the overview as JSON.
+            let sent = Vec::from_iter(evidence.faults.iter().map(|fault| worded(fault.clone(), NOW_MS)));
+            report.diagnoses.append(&mut serde_json::from_value(json!(sent)).unwrap());
+            report.coverage = report.coverage.take().or(evidence.coverage.clone());
+            report.excluded_engines.clone_from(&evidence.excluded_engines);
+        }
+        report.failures = evidence.failures.get(node).cloned();
+        report.nics = evidence.nics.get(node).cloned().unwrap_or_default();
+        report.readings = evidence.readings.get(node).cloned().unwrap_or_default();
+    }
+    Overview::of((node("p0"), NOW_MS), members, evidence.drained.clone(), Vec::new(), Vec::new())
+}
+
+fn timed(site: Site, is_lost: bool) -> Fault {
+    let lateness = if is_lost { Lateness::Failing } else { Lateness::Slow };
+    let symptom = Symptom::LateTransfers { lateness, suspicion: Suspicion::Network };
+    Fault { is_lost, ..Fault::of_network(Sensor::Transfers, site, symptom) }
+}
+
+fn troubled(trouble: Trouble) -> Fault {
+    Fault::of_engine(Topic::Errors, &node("d1"), Symptom::Troubled { trouble, ranks: Vec::new() })
 }
 
 fn gray(to: &str, blame: &str) -> Value {
@@ -69,7 +107,7 @@ fn a_healthy_mesh_reports_its_request_rate() {
     let mesh = mesh([("p0", json!({"traffic": {"requests": 400}})), ("d0", json!({"traffic": {"requests": 12}}))]);
     assert_eq!((mesh.headline.as_str(), &mesh.findings[..]), ("all well: 412 requests a minute, 0 retried", &[][..]));
     assert!(answer(&mesh, "Is Seam").starts_with("no: ") && answer(&mesh, "Which host").starts_with("none"));
-    assert!(mesh.answers.iter().all(Answer::is_all_clear), "{:?}", mesh.answers);
+    assert!(mesh.all_clear.len() == mesh.answers.len(), "{:?}", mesh.answers);
 }
 
 #[test]
@@ -84,7 +122,7 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
         let gray = gray("d1", "destination");
         let members = [("p0", gray.clone()), ("p1", gray), ("d0", json!({})), ("d1", json!({}))];
         let mesh = mesh_with(members, &Evidence { nics, ..Evidence::default() });
-        assert_eq!(mesh.answers.iter().filter(|answer| !answer.is_all_clear()).count(), 2);
+        assert_eq!(mesh.answers.len() - mesh.all_clear.len(), 2);
         Vec::from_iter(mesh.findings.into_iter().map(|finding| finding.text))
     };
     assert_eq!(
@@ -103,7 +141,7 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
 #[test]
 fn an_answer_is_not_all_clear_while_a_report_is_missing() {
     let mesh = mesh([("p0", json!({})), ("d0", json!({})), ("d1", Value::Null)]);
-    assert_eq!(mesh.answers.iter().filter(|answer| answer.is_all_clear()).count(), 1, "{:?}", mesh.answers);
+    assert_eq!(mesh.all_clear, ["What changed?"], "{:?}", mesh.answers);
 }
 
 #[test]
@@ -380,11 +418,14 @@ fn wrong_output_is_reported_once_and_before_the_failures_that_it_causes() {
 
     let members = ["p0", "p1", "d0", "d1"].map(|name| (name, json!({})));
     let failures = [(node("p0"), Failures { requests: 9, failed: 3, last: None })].into();
-    let found = Diagnosis::new(Topic::Output, "d1 gives wrong output");
-    let diagnoses = vec![Diagnosis { is_critical: true, ..found.with_alert("SeamWrongOutput") }; 2];
+    let found = Fault::of_engine(Topic::Output, &node("d1"), Symptom::WrongOutput { ranks: Vec::new(), prompts: None });
+    let faults = vec![Fault { is_critical: true, ..found.with_alert("SeamWrongOutput") }; 2];
     let excluded_engines = vec![node("d1")];
-    let mesh = mesh_with(members, &Evidence { failures, diagnoses, excluded_engines, ..Evidence::default() });
-    assert_eq!(mesh.headline, "d1 gives wrong output");
+    let mesh = mesh_with(members, &Evidence { failures, faults, excluded_engines, ..Evidence::default() });
+    assert_eq!(
+        mesh.headline,
+        "d1 gives wrong output: restart it; seamctl check --requests lists the requests that it has served"
+    );
     let alerts = Vec::from_iter(mesh.findings.iter().map(|finding| finding.alert.as_deref()));
     assert_eq!(alerts, [Some("SeamWrongOutput"), Some("SeamGatewayFailures")]);
     assert!(answer(&mesh, "Why is nothing").contains("1 of 2 decode hosts"), "{:?}", mesh.answers);

@@ -1,5 +1,7 @@
 //! Formats times and lists for console text.
 
+use seam_types::diagnosis::{Diagnosis, Fault};
+
 const DAY_MS: u64 = 86_400_000;
 
 /// Formats milliseconds since the Unix epoch as the time of day in UTC, like the logs: `18:09`.
@@ -21,6 +23,13 @@ pub(super) fn when(ms: u64, now_ms: u64) -> String {
 /// ` since 18:09`, or an empty string if the time is unknown.
 pub(super) fn since(ms: Option<u64>, now_ms: u64) -> String {
     ms.map(|ms| format!(" since {}", when(ms, now_ms))).unwrap_or_default()
+}
+
+/// The words for a fault, with its start.
+pub fn worded(fault: Fault, now_ms: u64) -> Diagnosis {
+    let mut diagnosis = Diagnosis::from(fault);
+    diagnosis.line += &since(diagnosis.fault.since_ms, now_ms);
+    diagnosis
 }
 
 pub(super) fn counted(number: u64, what: &str) -> String {

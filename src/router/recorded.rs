@@ -203,12 +203,12 @@ impl RecordedPaths {
         let faults = self.findings().into_iter().map(|finding| {
             let Path { model, from, to } = finding.example;
             Fault {
-                diagnosis: finding.diagnosis(),
                 prefill: finding.prefill.map(|_| worker(from)),
                 decode: finding.decode.map(|_| worker(to)),
-                scope: finding.scope,
+                scope: finding.fault.scope(),
                 since_ms: finding.since.ms_since(Mono(0)),
-                is_lost: finding.is_lost,
+                is_lost: finding.fault.is_lost,
+                diagnosis: finding.fault.into(),
                 example: Route { model: model as u32, from: rank(from), to: rank(to) },
             }
         });
@@ -299,7 +299,7 @@ impl PathNames for RecordedPaths {
         None
     }
 
-    fn hint_on_racks(&self, _: End) -> &'static str {
-        ""
+    fn lacks_rack(&self, _: End) -> bool {
+        false
     }
 }

@@ -41,5 +41,4 @@ pub use span::Span;
 pub(super) use split_watch::UnsplitRuns;
 pub use stage_times::StageTimes;
 pub use timing::{Estimated, Stage, StageKind};
-pub use view::CacheView;
-pub use view::{DownReason, EngineView, RankView};
+pub use view::{CacheView, DownReason, EngineView, RankView};

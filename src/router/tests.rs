@@ -57,6 +57,14 @@ pub(super) const NOW: Mono = Mono(1_000_000_000);
 
 const NOBODY: [u64; 0] = [];
 
+impl Fleet {
+    /// The faults that the gateway `g0` would report, in words.
+    fn diagnoses(&self) -> Vec<seam_types::diagnosis::Diagnosis> {
+        let faults = self.faults(&name("g0"), &[], |_| None, |finding| finding.fault.clone());
+        faults.into_iter().map(Into::into).collect()
+    }
+}
+
 pub(super) fn name(text: &str) -> NodeName {
     text.parse().unwrap()
 }

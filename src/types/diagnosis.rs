@@ -1,14 +1,22 @@
-//! A problem as its source reports it. The overview of a mesh merges these into findings.
+//! Faults, and the sentences that they become.
+//!
+//! ```text
+//! routers, probes, NICs, paths ──▶ Fault ──▶ merged by site and symptom ──▶ Diagnosis: line, evidence, advice
+//! ```
 
-mod network;
+mod fault;
+mod site;
+mod symptom;
+mod words;
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{NodeName, WorkloadName};
-pub use network::{NetworkFault, Sensor, Site};
+pub use fault::{Fault, Sensor};
+pub use site::{Ends, Site};
+pub use symptom::{Cause, Lateness, Suspicion, Symptom, Trouble};
+pub use words::CHECK_GPU;
 
 /// What a problem is about, ordered by the harm to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,8 +53,9 @@ pub enum Topic {
     Other,
 }
 
-/// One problem. Later versions may add fields.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A fault with its words. Members send each other both, so that a member which does not know the symptom can still
+/// show it. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Diagnosis {
     /// The faulty part and its symptom, in one short line.
@@ -55,57 +64,24 @@ pub struct Diagnosis {
     pub evidence: String,
     /// What to do; may be empty.
     pub advice: String,
-    /// The drained hosts or engines that have this fault. If there are any, the fault raises no alert.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub drained: BTreeSet<NodeName>,
-    /// The engines or hosts at fault.
-    pub parts: Vec<NodeName>,
-    /// Set if the fault lies in the network that carries KV caches.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub network: Option<NetworkFault>,
-    /// The class whose limits are at fault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub class: Option<WorkloadName>,
-    pub topic: Topic,
-    pub is_critical: bool,
-    /// Draining the single engine or host in `parts` would help.
-    pub wants_drain: bool,
-    /// The alert whose runbook applies.
-    pub alert: Option<String>,
+    #[serde(flatten)]
+    pub fault: Fault,
 }
 
-impl Diagnosis {
-    pub const CHECK_GPU: &str = "look for a throttled GPU, or another process on its host";
-
-    pub fn new(topic: Topic, line: impl Into<String>) -> Self {
-        Self { topic, line: line.into(), ..Self::default() }
+impl From<Fault> for Diagnosis {
+    fn from(mut fault: Fault) -> Self {
+        Self { line: fault.line(), advice: fault.advice(), evidence: std::mem::take(&mut fault.figures), fault }
     }
+}
 
-    /// Places the fault in the network, and blames the hosts of its site.
-    pub fn in_network(self, fault: NetworkFault) -> Self {
-        let blamed = self.blaming(fault.site.hosts());
-        Self { network: Some(fault), ..blamed }
-    }
-
-    /// Whether the fault lies in the network, and makes transfers hang or fail.
-    pub fn loses_transfers(&self) -> bool {
-        self.network.as_ref().is_some_and(|fault| fault.is_lost)
-    }
-
-    pub fn with_evidence(self, evidence: impl Into<String>) -> Self {
-        Self { evidence: evidence.into(), ..self }
-    }
-
-    pub fn with_advice(self, advice: impl Into<String>) -> Self {
-        Self { advice: advice.into(), ..self }
-    }
-
-    pub fn with_alert(self, alert: &str) -> Self {
-        Self { alert: Some(alert.to_owned()), ..self }
-    }
-
-    pub fn blaming<'a>(self, parts: impl IntoIterator<Item = &'a NodeName>) -> Self {
-        Self { parts: parts.into_iter().cloned().collect(), ..self }
+impl From<Diagnosis> for Fault {
+    fn from(Diagnosis { line, evidence, advice, mut fault }: Diagnosis) -> Self {
+        if fault.symptom == Symptom::Unknown {
+            fault.symptom = Symptom::Note { line, advice };
+            // The line already gives the start.
+            fault.since_ms = None;
+        }
+        fault.with_figures(evidence)
     }
 }
 

@@ -298,7 +298,12 @@ async fn the_status_does_not_say_serving_while_the_gateway_is_drained_or_stoppin
     assert_eq!(gateway.seamctl("status --require-serving").await.0, 0);
 
     let api = gateway.agent.api_addr();
-    let is_shown = async || seamctl_at(api, "status").await.1.starts_with("Not serving: the gateway is stopping.");
+    let is_shown = async || {
+        let all = seamctl_at(api, "status --all").await.1;
+        seamctl_at(api, "status").await.1.starts_with("Not serving: the gateway is stopping.")
+            && all.starts_with("no gateway is ready for new requests")
+            && all.contains("(stopping)")
+    };
     tokio::select! {
         _ = gateway.agent.shutdown() => panic!("the notice period has not ended"),
         () = until("the status shows the stop", is_shown) => {}

@@ -30,7 +30,7 @@ pub(crate) fn first_and_others(mesh: &Overview) -> (Option<Shown>, String) {
 
 /// The faults that raise no alert because `host` is drained.
 pub(crate) fn faults_of_drained(mesh: &Overview, host: &NodeName) -> impl Iterator<Item = String> {
-    mesh.findings.iter().filter(|it| it.diagnosis.drained.contains(host)).map(|it| one_line(&it.diagnosis.line))
+    mesh.findings.iter().filter(|it| it.diagnosis.fault.drained.contains(host)).map(|it| one_line(&it.diagnosis.line))
 }
 
 /// Whether a note or an answer only repeats a finding.

@@ -79,7 +79,7 @@ fn overview(mesh: &Overview, traffic: &str) -> String {
     let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
     text.extend(
         answers
-            .filter(|one| !one.is_all_clear() && !repeats_a_finding(mesh, &one.answer))
+            .filter(|one| !mesh.all_clear.contains(&one.question) && !repeats_a_finding(mesh, &one.answer))
             .map(|one| format!("{} {}\n", one.question, one.answer)),
     );
     let orders = mesh.orders.iter().map(|line| format!("order: {}\n", line.text));

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use seam_types::core::Mono;
+use seam_types::diagnosis::Cause;
 use seam_types::model::NodeName;
 
-use super::fault::{Cause, Fault};
+use super::fault::Fault;
 use super::loss::LossTrack;
 use super::ports::Port;
 use super::tcp::{Connection, Retransmissions};

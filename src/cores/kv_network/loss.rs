@@ -11,8 +11,9 @@
 use std::collections::VecDeque;
 
 use seam_types::core::Mono;
+use seam_types::diagnosis::Cause;
 
-use super::fault::{Cause, Fault};
+use super::fault::Fault;
 use super::train::{Ack, FLOWS, PACKETS, large_packets};
 
 /// A train with missing acknowledgements is judged no earlier than this many milliseconds after it was sent. In

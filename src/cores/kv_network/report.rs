@@ -1,8 +1,8 @@
-//! Turns what a host knows about its KV network into summaries and diagnoses.
+//! Turns what a host knows about its KV network into summaries and faults.
 
 use std::collections::BTreeSet;
 
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic, names};
+use seam_types::diagnosis::{Fault, Sensor, Site, Symptom, Topic, names};
 use seam_types::model::NodeName;
 
 use super::carrier::Carrier;
@@ -10,7 +10,7 @@ use super::links::{Link, Links};
 use super::ports::{Basis, rdma_ports};
 use crate::nics::Nic;
 
-/// The maximum number of link diagnoses for one host.
+/// The maximum number of link faults for one host.
 const MAX_NAMED: usize = 16;
 
 /// What a host has found out about its own ports.
@@ -24,8 +24,8 @@ pub struct HostView<'a> {
     pub socket_error: Option<&'a str>,
 }
 
-pub fn unmeasured(what: String) -> Diagnosis {
-    Diagnosis::new(Topic::Unmeasured, format!("not measured: {what}"))
+pub fn unmeasured(what: &str, advice: &str) -> Fault {
+    Fault::note(Topic::Unmeasured, format!("not measured: {what}"), advice)
 }
 
 impl HostView<'_> {
@@ -60,11 +60,11 @@ impl HostView<'_> {
         }
     }
 
-    pub fn diagnosis(&self) -> Option<Diagnosis> {
+    pub fn finding(&self) -> Option<Fault> {
         let node = self.node;
         if self.basis == Basis::Unknown {
-            let found = unmeasured(format!("the KV network of {node}")).with_evidence(self.carrier_text());
-            return Some(found.with_advice("if KV caches cross a network, name its devices with --kv-interface"));
+            let advice = "if KV caches cross a network, name its devices with --kv-interface";
+            return Some(unmeasured(&format!("the KV network of {node}"), advice).with_figures(self.carrier_text()));
         }
         let carrier = self.carrier.filter(|carrier| !carrier.tcp.is_empty())?;
         let is_intended = self.basis == Basis::Configured && carrier.tcp.iter().all(|(it, _)| self.ports.contains(it));
@@ -80,7 +80,7 @@ impl HostView<'_> {
         let line = format!("{node} moves its KV{from} over TCP on {interfaces}, though {unused}");
         let advice = "check /dev/infiniband, UCX_TLS and UCX_NET_DEVICES of the engines at both ends; \
                       if TCP is intended, name its device with --kv-interface";
-        Some(Diagnosis::new(Topic::KvNetwork, line).with_advice(advice).blaming([node]))
+        Some(Fault::note(Topic::KvNetwork, line, advice).blaming([node]))
     }
 }
 
@@ -145,19 +145,17 @@ impl Links {
         text
     }
 
-    /// Diagnoses the faulty links of `node`, followed by the links that are not measured.
-    pub fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
+    /// The faulty links of `node`, followed by the links that are not measured.
+    pub fn findings(&self, node: &NodeName) -> Vec<Fault> {
         let own_ports = self.faulty_ports(&|link| link.kv_fault().is_some());
-        let mut all = Vec::<Diagnosis>::new();
+        let mut all = Vec::<Fault>::new();
         // Unused links come last, so that they do not push links in use out of the limited list.
         let (unused, used): (Vec<_>, Vec<_>) = self.iter().partition(|link| link.theirs.is_bypassed);
         for link in used.into_iter().chain(unused) {
             let is_local = own_ports.contains(&link.own.name.as_str());
             // Report each pair of hosts, or each faulty local port, only once.
-            let is_known = |new: &Diagnosis| {
-                all.iter().any(|it| {
-                    it.parts == new.parts && it.topic == new.topic && (!is_local || it.evidence == new.evidence)
-                })
+            let is_known = |new: &Fault| {
+                all.iter().any(|it| it.parts == new.parts && it.topic == new.topic && it.ends == new.ends)
             };
             if all.len() < MAX_NAMED
                 && let Some(found) = diagnose(node, link, is_local)
@@ -169,14 +167,14 @@ impl Links {
         let mut gaps = self.iter().filter(|link| !link.theirs.is_bypassed).filter_map(|link| Some((link, link.gap()?)));
         let peers = names(BTreeSet::from_iter(gaps.clone().map(|(link, _)| &link.peer)));
         if let Some((link, (why, advice))) = gaps.next() {
-            let found = unmeasured(format!("the KV network from {node} to {peers}"));
-            all.push(found.with_evidence(format!("{}, {why}", link.ends())).with_advice(advice));
+            let found = unmeasured(&format!("the KV network from {node} to {peers}"), &advice);
+            all.push(found.with_figures(format!("{}, {why}", link.ends())));
         }
         all
     }
 }
 
-fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
+fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Fault> {
     let peer = &link.peer;
     let Some(fault) = link.fault() else {
         // Report TCP retransmissions only as a hint, and only for a link that seems idle, because a full queue also
@@ -186,31 +184,24 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
             return None;
         }
         let line = format!("{node} resends {:.1} % of its TCP segments to {peer}", share * 100.0);
-        let found =
-            Diagnosis::new(Topic::Hint, line).with_evidence(format!("probes {} have found no fault", link.ends()));
-        return Some(found.with_advice("check the switch ports' drop counters").blaming([node, peer]));
+        let found = Fault::note(Topic::Hint, line, "check the switch ports' drop counters").blaming([node, peer]);
+        return Some(found.with_figures(format!("probes {} have found no fault", link.ends())));
     };
     if link.theirs.is_bypassed {
-        let found = Diagnosis::new(Topic::Hint, format!("the idle RDMA network from {node} to {peer} {fault}"));
-        let evidence = format!("probes {}; the KV caches bypass this link, so no request avoids it", link.ends());
-        return Some(found.with_evidence(evidence).with_advice(fault.advice()).blaming([node, peer]));
+        let line = format!("the idle RDMA network from {node} to {peer} {fault}");
+        let figures = format!("probes {}; the KV caches bypass this link, so no request avoids it", link.ends());
+        return Some(Fault::note(Topic::Hint, line, fault.cause.advice()).with_figures(figures).blaming([node, peer]));
     }
-    let (site, evidence) = if is_local {
+    let (site, figures) = if is_local {
         (Site::From(node.clone()), format!("probes from {} to most hosts", link.own.name))
     } else {
         (Site::Pair { from: node.clone(), to: peer.clone() }, format!("probes {}", link.ends()))
     };
-    let alert = if fault.is_severe() { "SeamPathQuarantined" } else { "SeamPathGray" };
-    let found = Diagnosis::new(Topic::KvNetwork, fault_line(&site, &fault.to_string()))
-        .with_evidence(evidence)
-        .with_advice(fault.advice())
-        .with_alert(alert);
-    let sensor = Sensor::KvProbes { symptom: fault.to_string() };
-    let part = if is_local { link.own.name.clone() } else { String::new() };
-    Some(found.in_network(NetworkFault { site, part, sensor, is_lost: fault.is_severe() }))
-}
-
-/// Says what the probes have found.
-pub fn fault_line(site: &Site, symptom: &str) -> String {
-    format!("the KV network {site} {symptom}")
+    let symptom = Symptom::LostProbes { cause: fault.cause, loss: fault.loss };
+    let mut found = Fault::of_network(Sensor::KvProbes, site, symptom).with_figures(figures);
+    found.is_lost = fault.is_severe();
+    if is_local {
+        found.ends.from = Some(link.own.name.clone());
+    }
+    Some(found.with_alert(if fault.is_severe() { "SeamPathQuarantined" } else { "SeamPathGray" }))
 }

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use seam_types::core::Mono;
+use seam_types::diagnosis::Cause;
 use seam_types::model::NodeName;
 
-use super::fault::Cause;
 use super::links::{Link, Links, Scope, Written};
 use super::ports::{Listener, Port, Subnet};
 use super::tcp::{Connection, Counts};
@@ -144,7 +144,7 @@ impl Lab {
     }
 
     fn findings(&self) -> Vec<String> {
-        self.links.diagnoses(&name("p0")).into_iter().map(|it| it.line).collect()
+        self.links.findings(&name("p0")).into_iter().map(|it| it.line()).collect()
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 /// The number of flows, each with its own source port. If one of four ECMP members is bad, 16 flows hit it with a
 /// probability of 99 %.
-pub const FLOWS: u8 = 16;
+pub const FLOWS: u8 = seam_types::diagnosis::Cause::FLOWS;
 /// Packet N takes flow N modulo [`FLOWS`].
 pub const PACKETS: u8 = 2 * FLOWS;
 /// Only the first packets are timed, because the later ones queue behind their own train.

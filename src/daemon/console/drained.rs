@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use seam_router::{Finding, Part};
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic};
 use seam_types::model::NodeName;
 
 use super::orders::Orders;
@@ -47,13 +47,13 @@ impl Drained {
         !self.is_watching && wrong.part != Part::Model && self.names.keys().any(|name| wrong.concerns(name))
     }
 
-    /// Sets [`Diagnosis::drained`]. `wrong` has the findings of the output check.
-    pub(crate) fn mark(&self, diagnosis: &mut Diagnosis, wrong: &[Finding]) {
+    /// Sets [`Fault::drained`]. `wrong` has the findings of the output check.
+    pub(crate) fn mark(&self, fault: &mut Fault, wrong: &[Finding]) {
         let mut uncovered = wrong.iter().filter(|it| !self.covers(it));
-        let reaches_clients = diagnosis.topic == Topic::Output
-            && (self.is_watching || uncovered.any(|it| it.headline() == diagnosis.line));
+        let reaches_clients =
+            fault.topic == Topic::Output && (self.is_watching || uncovered.any(|it| it.fault().is_like(fault)));
         if !reaches_clients {
-            diagnosis.drained = diagnosis.parts.iter().filter_map(|part| self.names.get(part)).cloned().collect();
+            fault.drained = fault.parts.iter().filter_map(|part| self.names.get(part)).cloned().collect();
         }
     }
 }

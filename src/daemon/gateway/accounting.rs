@@ -313,15 +313,16 @@ impl Accounting {
     fn judge(&self, request: &mut RequestRecord) {
         let is_strict = self.class.default_limits().is_strict();
         let metrics = &self.gateway.cores.metrics;
-        request.judgement = Judgement::of(request, self.class.targets, is_strict);
+        request.judgement = Judgement::of(request, self.class.targets, is_strict, self.has_choices);
         if let Some(judgement) = request.judgement {
             self.gateway.log.count_judgement(self.gateway.cores.clock.now().mono, &request.workload, judgement);
             if let Some(cause) = judgement.cause {
                 metrics.gateway_missed(&request.workload, cause);
             }
         }
-        if let Some(own) = Judgement::of(request, self.class.own_targets(), is_strict) {
-            metrics.gateway_targets(&request.workload, own);
+        let targets = self.class.own_targets();
+        if let Some(own) = Judgement::of(request, targets, is_strict, self.has_choices) {
+            metrics.gateway_targets(&request.workload, targets, own);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use seam_config::{ClassRule, Config};
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic};
 
 use super::headers::is_tenant_label;
 use super::keys::Keys;
@@ -28,24 +28,26 @@ impl ClientNames<'_> {
 
 /// Finds the class rules that can never have an effect. They are reported as findings and not as errors, because a
 /// reload that revokes a key must succeed even if a rule still names that key.
-pub(super) fn without_effect(config: &Config, keys: Option<&Keys>) -> Vec<Diagnosis> {
+pub(super) fn without_effect(config: &Config, keys: Option<&Keys>) -> Vec<Fault> {
     let Some(gateway) = &config.gateway else { return Vec::new() };
     let clients = Clients { keys, has_tenants: gateway.tenant_header.is_some() };
     let mut earlier = BTreeMap::new();
     let mut found = Vec::new();
     for (index, rule) in gateway.classes.iter().enumerate() {
-        let line = || Diagnosis::new(Topic::Other, format!("the rule gateway.classes[{index}] has no effect"));
+        let note = |advice: &str| {
+            Fault::note(Topic::Other, format!("the rule gateway.classes[{index}] has no effect"), advice)
+        };
         if let Some(evidence) = rule.client.as_deref().and_then(|client| clients.why_unknown(client)) {
-            found.push(line().with_evidence(evidence).with_advice("write the client's name as records show it"));
+            found.push(note("write the client's name as records show it").with_figures(evidence));
         } else if let Some(first) = clients.covering_rule(rule, &earlier) {
             let evidence = format!("gateway.classes[{first}] matches all its requests first");
-            found.push(line().with_evidence(evidence).with_advice("move it before that rule, or remove it"));
+            found.push(note("move it before that rule, or remove it").with_figures(evidence));
         }
         earlier.entry((rule.client.as_deref(), rule.model.as_deref(), rule.route.as_deref())).or_insert(index);
     }
     if found.len() > MAX_FINDINGS {
         let more = found.split_off(MAX_FINDINGS).len();
-        found.push(Diagnosis::new(Topic::Other, format!("further rules in gateway.classes without effect: {more}")));
+        found.push(Fault::note(Topic::Other, format!("further rules in gateway.classes without effect: {more}"), ""));
     }
     found
 }
@@ -116,7 +118,7 @@ mod tests {
         );
         let config = Config::from_toml(&text, "test").unwrap();
         let found = without_effect(&config, if has_keys { Some(&keys) } else { None });
-        found.into_iter().map(|it| it.evidence).collect()
+        found.into_iter().map(|it| it.figures).collect()
     }
 
     const TENANTS: &str = "tenant_header = 'x-tenant'";

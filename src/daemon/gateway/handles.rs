@@ -7,7 +7,7 @@ use std::time::Duration;
 use seam_config::Config;
 use seam_router::{Phase, Router};
 use seam_types::api::Unready;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic};
 use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ pub struct ClientAccess {
     /// The clients' API keys, or `None` if clients are not authenticated.
     pub(super) keys: Option<Keys>,
     /// The class rules that can have no effect with these keys.
-    rule_findings: Vec<Diagnosis>,
+    rule_findings: Vec<Fault>,
     /// The admin API's credentials. Its token also lets an operator change the gateway's workers.
     pub(super) api: Access,
     tls: Option<TlsAcceptor>,
@@ -98,14 +98,19 @@ impl GatewayHandle {
     }
 
     /// The class rules and the clients' headers that have no effect, and the gateway's own lack of resources.
-    pub(crate) fn diagnoses(&self) -> Vec<Diagnosis> {
+    pub(crate) fn faults(&self) -> Vec<Fault> {
         let mut all = self.access().rule_findings.clone();
-        all.extend(self.ignored_headers.diagnoses());
+        all.extend(self.ignored_headers.faults());
         let short_at = *self.short_at.lock().unwrap_or_else(PoisonError::into_inner);
         if short_at.is_some_and(|at| at.elapsed() < SHORTAGE_SHOWN_FOR) {
-            let found = Diagnosis::new(Topic::Agent, "the gateway has run out of file descriptors or socket memory")
-                .with_evidence("it could not connect to an engine in the last minute, which counts against no engine");
-            all.push(found.with_advice("raise its limit on open files (ulimit -n, or LimitNOFILE in systemd)"));
+            let advice = "raise its limit on open files (ulimit -n, or LimitNOFILE in systemd)";
+            let found =
+                Fault::note(Topic::Agent, "the gateway has run out of file descriptors or socket memory", advice);
+            all.push(
+                found.with_figures(
+                    "it could not connect to an engine in the last minute, which counts against no engine",
+                ),
+            );
         }
         all
     }

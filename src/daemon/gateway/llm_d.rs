@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderValue};
 use seam_router::Targets;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic};
 use tokio::time::Instant;
 
 /// The current and the deprecated name of the objective header. The first one present is used.
@@ -89,16 +89,15 @@ pub(super) struct IgnoredHeaders {
 }
 
 impl IgnoredHeaders {
-    pub(super) fn diagnoses(&self) -> impl Iterator<Item = Diagnosis> + use<> {
-        let objective = self.objective.diagnosis(
+    pub(super) fn faults(&self) -> impl Iterator<Item = Fault> + use<> {
+        let objective = self.objective.fault(
             "requests name an llm-d objective that is no class",
             "define a class of that name in policy.workloads",
         );
-        let ttl = self.ttl.diagnosis(
-            &format!("requests have an invalid {TTL}"),
-            "send a duration with its unit, such as 2s or 1m30s",
-        );
-        let target = self.target.diagnosis(
+        let ttl = self
+            .ttl
+            .fault(&format!("requests have an invalid {TTL}"), "send a duration with its unit, such as 2s or 1m30s");
+        let target = self.target.fault(
             "requests have an invalid x-llm-d-slo-ttft-ms or x-llm-d-slo-tpot-ms",
             "send a number of milliseconds without a unit, such as 450",
         );
@@ -124,11 +123,11 @@ impl LastIgnored {
         *last = Some(Ignored { value, at: Instant::now(), requests });
     }
 
-    fn diagnosis(&self, line: &str, advice: &str) -> Option<Diagnosis> {
+    fn fault(&self, line: &str, advice: &str) -> Option<Fault> {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Ignored { value, requests, .. } = last.as_ref().filter(|last| last.at.elapsed() < SHOWN_FOR)?;
         let evidence = format!("the last value was {value:?}; ignored so far: {requests}");
-        Some(Diagnosis::new(Topic::Hint, line).with_evidence(evidence).with_advice(advice))
+        Some(Fault::note(Topic::Hint, line, advice).with_figures(evidence))
     }
 }
 
@@ -148,7 +147,7 @@ mod tests {
             assert_eq!(ttl_of(text, &ignored), Some(ms), "{text}");
         }
         assert_eq!(["0", "0s"].map(|text| ttl_of(text, &ignored)), [None; 2]);
-        assert_eq!(ignored.diagnoses().count(), 0);
+        assert_eq!(ignored.faults().count(), 0);
     }
 
     #[test]
@@ -160,7 +159,7 @@ mod tests {
             let headers = HeaderMap::from_iter([(TTFT_TARGET[0].parse().unwrap(), HeaderValue::from_static(text))]);
             assert_eq!(targets(&headers, &ignored), Targets { ttft_us: us, tpot_us: None }, "{text}");
         }
-        let shown = Vec::from_iter(ignored.diagnoses().map(|it| it.evidence));
+        let shown = Vec::from_iter(ignored.faults().map(|it| it.figures));
         assert_eq!(shown, [r#"the last value was "-1"; ignored so far: 3"#]);
     }
 
@@ -170,7 +169,7 @@ mod tests {
         for text in ["", "2", "s", "-1s", "1d", "1s5", "1..5s", "soon"] {
             assert_eq!(ttl_of(text, &ignored), None, "{text}");
         }
-        let shown = Vec::from_iter(ignored.diagnoses().map(|it| it.evidence));
+        let shown = Vec::from_iter(ignored.faults().map(|it| it.figures));
         assert_eq!(shown, [r#"the last value was "soon"; ignored so far: 8"#]);
     }
 }

@@ -56,16 +56,8 @@ pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval
     update_models(parts, interval);
     super::checks::update(parts, drained, &mut previous.checks);
     super::pairs::update(parts, node, &mut previous.pairs);
-    let (forgotten, waits) = cores.router.read(|fleet, _| {
-        let sessions = fleet.forgotten_sessions();
-        let blocks = fleet.forgotten_blocks();
-        let crashes = fleet.forgotten_crashes();
-        let models = fleet.forgotten_models();
-        (
-            [sessions, blocks, crashes, models, fleet.checks.dropped, fleet.paths.dropped()],
-            WaitReason::ALL.map(|(reason, _)| fleet.waits(reason)),
-        )
-    });
+    let (forgotten, waits) =
+        cores.router.read(|fleet, _| (fleet.forgotten(), WaitReason::ALL.map(|(reason, _)| fleet.waits(reason))));
     for (((reason, label), total), before) in WaitReason::ALL.into_iter().zip(waits).zip(&mut previous.waits) {
         let count = total - std::mem::replace(before, total);
         cores.metrics.gateway_waited(label, count);

@@ -42,13 +42,13 @@ pub(super) fn update(parts: &Parts, node: &NodeName, previous: &mut Previous) {
     };
     for new in &findings {
         let old = previous.findings.iter().find(|old| old.is_same_fault(new));
-        if !new.is_harmless && old.is_none_or(|old| old.is_harmless) {
-            tracing::warn!("{new}");
+        if !new.is_harmless() && old.is_none_or(|old| old.is_harmless()) {
+            tracing::warn!("{}", new.fault);
         } else if old.is_none() {
-            tracing::info!("{new}");
+            tracing::info!("{}", new.fault);
         }
         if old.is_none() {
-            record(new, new.headline());
+            record(new, new.fault.line());
         }
     }
     // An old finding is resolved only if no new finding covers any of the same pairs. An exact match is not required,
@@ -58,7 +58,7 @@ pub(super) fn update(parts: &Parts, node: &NodeName, previous: &mut Previous) {
         covers(&old.prefill, &new.prefill) && covers(&old.decode, &new.decode)
     };
     for old in previous.findings.iter().filter(|old| !findings.iter().any(|new| overlaps(old, new))) {
-        let text = format!("resolved: {}", old.headline());
+        let text = format!("resolved: {}", old.fault.line());
         tracing::info!("{text}");
         record(old, text);
     }

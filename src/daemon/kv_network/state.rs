@@ -11,8 +11,7 @@ use seam_cores::kv_network::ports::{Basis, MAX_PORTS, Port};
 use seam_cores::kv_network::report::{HostView, unmeasured};
 use seam_cores::nics::Nic;
 use seam_io::transport::fabric::{Entry, FabricError};
-use seam_types::diagnosis::Diagnosis;
-use seam_types::diagnosis::names;
+use seam_types::diagnosis::{Fault, names};
 use seam_types::model::NodeName;
 use tokio::sync::{Notify, watch};
 
@@ -182,19 +181,19 @@ impl KvNetwork {
         if parts.is_empty() { None } else { Some(parts.join("; ")) }
     }
 
-    pub(crate) fn diagnoses(&self, node: &NodeName, nics: &[Nic]) -> Vec<Diagnosis> {
+    pub(crate) fn faults(&self, node: &NodeName, nics: &[Nic]) -> Vec<Fault> {
         let state = self.lock();
-        let mut all = state.links.diagnoses(node);
+        let mut all = state.links.findings(node);
         if let Some((unknown, known)) = &state.unknown_names {
-            let found = unmeasured(format!("{unknown} on {node}"))
-                .with_evidence("it is no RDMA port, and no interface with an address");
-            all.push(found.with_advice(format!("give --kv-interface some of these: {known}")));
+            let found =
+                unmeasured(&format!("{unknown} on {node}"), &format!("give --kv-interface some of these: {known}"));
+            all.push(found.with_figures("it is no RDMA port, and no interface with an address"));
         }
-        all.extend(state.view(node, nics).and_then(|view| view.diagnosis()));
+        all.extend(state.view(node, nics).and_then(|view| view.finding()));
         if !state.unlinked.is_empty() {
-            let found = unmeasured(format!("the KV network between {node} and {}", names(&state.unlinked)));
-            let found = found.with_evidence("the agent there does not respond, or has other kinds of ports");
-            all.push(found.with_advice("check that agent, or name the devices of both hosts with --kv-interface"));
+            let advice = "check that agent, or name the devices of both hosts with --kv-interface";
+            let found = unmeasured(&format!("the KV network between {node} and {}", names(&state.unlinked)), advice);
+            all.push(found.with_figures("the agent there does not respond, or has other kinds of ports"));
         }
         all
     }

@@ -16,7 +16,7 @@ use seam_cores::kv_network::links::{Link, Scope};
 use seam_cores::policy;
 use seam_engines::LinkFault;
 use seam_findings::Kind;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{self, Topic};
 use seam_types::model::{DEFAULT_RAIL, NodeName, NodeRecord, ObservedPath, PathHealth, PathSpec, Role};
 use tokio::time::Instant;
 
@@ -38,7 +38,7 @@ pub(super) struct Verdicts {
     rail_limits: Vec<ObservedPath>,
     /// The decode hosts whose rails are still probed.
     probed_hosts: Vec<NodeName>,
-    announced: Vec<Diagnosis>,
+    announced: Vec<diagnosis::Fault>,
 }
 
 fn address_of(path: &PathSpec) -> Option<IpAddr> {
@@ -181,16 +181,17 @@ impl Verdicts {
         if self.announced.is_empty() && state.links.iter().all(|link| link.fault().is_none()) {
             return;
         }
-        let mut current = state.links.diagnoses(node);
+        let mut current = state.links.findings(node);
         current.retain(|it| it.topic == Topic::KvNetwork);
-        let overlap =
-            |one: &Diagnosis, other: &Diagnosis| one.parts.iter().zip(&other.parts).all(|(one, other)| one == other);
+        let overlap = |one: &diagnosis::Fault, other: &diagnosis::Fault| {
+            one.parts.iter().zip(&other.parts).all(|(one, other)| one == other)
+        };
         for new in current
             .iter()
-            .filter(|new| !self.announced.iter().any(|old| old.parts == new.parts && old.advice == new.advice))
+            .filter(|new| !self.announced.iter().any(|old| old.parts == new.parts && !old.has_other_cause(new)))
         {
             tracing::warn!("{new}");
-            handles.console.history.record(node, Kind::Other, new.line.clone());
+            handles.console.history.record(node, Kind::Other, new.line());
         }
         for old in self.announced.iter().filter(|old| !current.iter().any(|new| overlap(old, new))) {
             let mut links = state.links.iter().filter(|link| old.parts.get(1).is_none_or(|peer| link.peer == *peer));
@@ -201,7 +202,7 @@ impl Verdicts {
             } else {
                 "no longer measured"
             };
-            let text = format!("{outcome}: {}", old.line);
+            let text = format!("{outcome}: {}", old.line());
             tracing::info!("{text}");
             handles.console.history.record(node, Kind::Other, text);
         }

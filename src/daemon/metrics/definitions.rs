@@ -303,13 +303,13 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
         "seam_gateway_targets_total",
         None,
         &["workload", "target", "result"],
-        "Streamed requests that have a target (ttft or tpot), by result: met or missed. A request that the gateway or an engine fails has missed.",
+        "Requests that have a target (ttft or tpot), by result: met, missed, or unjudged (not streamed, and its times prove neither). A request that the gateway or an engine fails has missed.",
     ),
     counter(
         "seam_gateway_misses_total",
         None,
         &["workload", "cause"],
-        "Streamed requests that have missed a target of their class, or that were very late in a strict class without one, by cause: long_prompt, prefill_wait, decode_wait, path, retry, slow_steps, upload or failure.",
+        "Requests that have missed a target of their class, or that were very late in a strict class without one, by cause: long_prompt, prefill_wait, decode_wait, path, retry, slow_steps, upload or failure.",
     ),
     gauge(
         "seam_gateway_target_share",

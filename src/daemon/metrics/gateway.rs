@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metrics::{Counter, Histogram, Label};
 use seam_config::WorkloadConfig;
-use seam_router::{Judgement, MissCause, NotSplit, ServingMode, StageTimes};
+use seam_router::{Judgement, MissCause, NotSplit, ServingMode, StageTimes, Targets};
 use seam_types::model::WorkloadName;
 
 use super::Metrics;
@@ -22,7 +22,7 @@ pub(super) struct Requests {
     stages: [OnceLock<Histogram>; StageTimes::COUNT],
     duration: OnceLock<Histogram>,
     /// For each target, the requests that have met it and those that have missed it.
-    targets: [OnceLock<[Counter; 2]>; 2],
+    targets: [OnceLock<[Counter; 3]>; 2],
 }
 
 impl Requests {
@@ -92,20 +92,26 @@ impl Metrics {
         duration.get_or_init(make).record(elapsed.as_secs_f64());
     }
 
-    /// Counts a request that has met or missed its targets.
-    pub(crate) fn gateway_targets(&self, workload: &WorkloadName, judgement: Judgement) {
+    /// Counts a request that has targets, by its result for each.
+    pub(crate) fn gateway_targets(&self, workload: &WorkloadName, own: Targets, judgement: Judgement) {
         let Requests { class, targets, .. } = &self.workload(workload).requests;
-        let verdicts = [("ttft", judgement.met_ttft), ("tpot", judgement.met_tpot)];
-        for ((target, is_met), counters) in verdicts.into_iter().zip(targets) {
-            let Some(is_met) = is_met else { continue };
-            // Both series begin together, so that their ratio exists before the first miss.
-            let [met, missed] = counters.get_or_init(|| {
-                ["met", "missed"].map(|result| {
+        let verdicts = [("ttft", own.ttft_us, judgement.met_ttft), ("tpot", own.tpot_us, judgement.met_tpot)];
+        for ((target, limit, is_met), counters) in verdicts.into_iter().zip(targets) {
+            if limit.is_none() || is_met.is_none() && !judgement.is_incomplete {
+                continue;
+            }
+            // All series begin together, so that their ratio exists before the first miss.
+            let [met, missed, unjudged] = counters.get_or_init(|| {
+                ["met", "missed", "unjudged"].map(|result| {
                     let labels = vec![class.clone(), Label::new("target", target), Label::new("result", result)];
                     self.registry.counter("seam_gateway_targets_total", labels)
                 })
             });
-            if is_met { met } else { missed }.increment(1);
+            match is_met {
+                Some(true) => met.increment(1),
+                Some(false) => missed.increment(1),
+                None => unjudged.increment(1),
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use seam_findings::Traffic;
 use seam_types::model::Outcome;
 
 use super::Metrics;
+use crate::actors::journal::JOURNAL_QUEUE;
 
 /// The counters of [`Traffic`], since startup.
 #[derive(Default)]
@@ -20,6 +21,7 @@ pub(super) struct Totals {
     routes: AtomicU64,
     route_us: AtomicU64,
     dropped: AtomicU64,
+    journal_lost: AtomicU64,
 }
 
 impl Totals {
@@ -37,8 +39,8 @@ impl Totals {
         add(&self.route_us, u64::try_from(elapsed.as_micros()).unwrap_or_default());
     }
 
-    pub(super) fn dropped(&self, count: u64) {
-        add(&self.dropped, count);
+    pub(super) fn dropped(&self, queue: &str, count: u64) {
+        add(if queue == JOURNAL_QUEUE { &self.journal_lost } else { &self.dropped }, count);
     }
 }
 
@@ -51,11 +53,12 @@ impl Metrics {
 
     /// The totals since startup.
     pub fn traffic(&self) -> Traffic {
-        let Totals { requests, retried, failed, decisions, refused, routes, route_us, dropped } = &self.totals;
-        let [requests, retried, failed, decisions, refused, routes, route_us, dropped] =
-            [requests, retried, failed, decisions, refused, routes, route_us, dropped]
+        let Totals { requests, retried, failed, decisions, refused, routes, route_us, dropped, journal_lost } =
+            &self.totals;
+        let [requests, retried, failed, decisions, refused, routes, route_us, dropped, journal_lost] =
+            [requests, retried, failed, decisions, refused, routes, route_us, dropped, journal_lost]
                 .map(|sum| sum.load(Ordering::Relaxed));
-        Traffic { requests, retried, failed, decisions, refused, routes, route_us, dropped }
+        Traffic { requests, retried, failed, decisions, refused, routes, route_us, dropped, journal_lost }
     }
 }
 

@@ -6,7 +6,7 @@ use seam_findings::engines::as_member;
 use seam_findings::{Condition, Host, Report};
 use seam_router::{EngineRole, EngineView, Part};
 use seam_types::api::MemberLine;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Topic};
 use seam_types::model::{Action, NodeName, Role};
 
 use super::{Service, ServiceError, ServiceInner};
@@ -108,23 +108,23 @@ impl ServiceInner {
     }
 
     /// The problems that this member knows of, other than those that its host's condition already shows.
-    pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
+    pub(super) fn faults(&self) -> Vec<Fault> {
         let router = &self.cores.router;
         let mut all = Vec::new();
         if let Some(mesh) = self.cores.mesh.get().filter(|mesh| !mesh.joined()) {
-            let found = Diagnosis::new(Topic::Membership, format!("{} has not joined its mesh", self.node));
-            let (evidence, advice) =
+            let (figures, advice) =
                 mesh.stats().join_failure().unwrap_or_else(|| ("no seed has responded yet".to_owned(), "check --seed"));
-            all.push(Diagnosis { is_critical: true, ..found.with_evidence(evidence).with_advice(advice) });
+            let found = Fault::note(Topic::Membership, format!("{} has not joined its mesh", self.node), advice);
+            all.push(Fault { is_critical: true, figures, ..found });
         }
         let nics = self.parts.nics.borrow().clone();
-        all.extend(self.parts.kv_network.diagnoses(&self.node, &nics));
+        all.extend(self.parts.kv_network.faults(&self.node, &nics));
         let wrong = router.findings();
-        all.extend(self.router_diagnoses(&wrong));
-        all.extend(self.parts.gateway.get().into_iter().flat_map(|gateway| gateway.diagnoses()));
-        all.extend(self.config.borrow().keys_without_effect.iter().map(|text| Diagnosis::new(Topic::Other, text)));
+        all.extend(self.router_faults(&wrong));
+        all.extend(self.parts.gateway.get().into_iter().flat_map(|gateway| gateway.faults()));
+        all.extend(self.config.borrow().keys_without_effect.iter().map(|text| Fault::note(Topic::Other, text, "")));
         let drained = Drained::read(&self.cores, &self.parts.console.orders);
-        all.iter_mut().for_each(|diagnosis| drained.mark(diagnosis, &wrong));
+        all.iter_mut().for_each(|fault| drained.mark(fault, &wrong));
         all
     }
 }

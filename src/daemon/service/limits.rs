@@ -2,7 +2,7 @@
 
 use seam_findings::PathDetail;
 use seam_findings::limits::{steady_noise, unmet_latency_limit, unreached_bandwidth};
-use seam_types::diagnosis::Diagnosis;
+use seam_types::diagnosis::Fault;
 use seam_types::model::{Outcome, Workload, builtin_workloads};
 
 use super::{DecisionFilter, ServiceInner};
@@ -11,10 +11,9 @@ use super::{DecisionFilter, ServiceInner};
 const IN_USE_MS: u64 = 60_000;
 
 impl ServiceInner {
-    pub(super) async fn limit_diagnoses(&self, paths: &[PathDetail]) -> Vec<Diagnosis> {
+    pub(super) async fn limit_faults(&self, paths: &[PathDetail]) -> Vec<Fault> {
         let config = self.config.borrow().clone();
-        let mut all: Vec<_> =
-            config.workloads().iter().filter_map(|class| self.class_diagnosis(class, paths)).collect();
+        let mut all: Vec<_> = config.workloads().iter().filter_map(|class| self.class_fault(class, paths)).collect();
         let Some(health) = self.cores.health.get() else { return all };
         let read = health.read(|core, now| (core.achieved_gbps(now.mono), core.shared_noise())).await;
         let Ok(Some((achieved_gbps, noise))) = read else { return all };
@@ -29,7 +28,7 @@ impl ServiceInner {
         all
     }
 
-    fn class_diagnosis(&self, class: &Workload, paths: &[PathDetail]) -> Option<Diagnosis> {
+    fn class_fault(&self, class: &Workload, paths: &[PathDetail]) -> Option<Fault> {
         // Return early unless the class has a latency limit that the paths do not meet. This comes first because the
         // search for the class's newest decision, below, may read all stored decisions.
         unmet_latency_limit(&self.node, class, paths, false)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::Stream;
-use seam_findings::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths, Report};
+use seam_findings::{Decided, Decisions, OrderLine, Overview, PathDetail, Paths, Report};
 use seam_types::model::{NodeName, NodeRecord};
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -58,13 +58,13 @@ impl Service {
         let mut results = BTreeMap::from_iter(call_all::<Box<Report>>(cores, &inner.node, alive, &Rpc::Report).await);
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
-                Some(RpcResult::Response(report)) => Heard::Report(report),
-                _ => Heard::Nothing,
+                Some(RpcResult::Response(report)) => Some(*report),
+                _ => None,
             };
             (member, outcome)
         });
         let direct = inner.direct_members().into_iter();
-        let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
+        let members = members.chain(direct.map(|(member, report)| (member, Some(report))));
         let members = members.collect();
         let now_ms = cores.clock.now().wall_ms;
         let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);

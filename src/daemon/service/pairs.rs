@@ -6,7 +6,7 @@ use seam_findings::PathDetail;
 use seam_findings::pairs::{EnginePair, MAX_PAIRS, Pairs, PathReporter};
 use seam_router::{Finding, PathFinding};
 use seam_types::api::OverrideLine;
-use seam_types::diagnosis::Diagnosis;
+use seam_types::diagnosis::Fault;
 use seam_types::model::{Action, NodeName, PathState};
 
 use super::{Service, ServiceError, ServiceInner};
@@ -95,7 +95,7 @@ impl ServiceInner {
     }
 
     /// The problems that the router knows of. `wrong` are the output check's findings.
-    pub(super) fn router_diagnoses(&self, wrong: &[Finding]) -> Vec<Diagnosis> {
+    pub(super) fn router_faults(&self, wrong: &[Finding]) -> Vec<Fault> {
         let reporter = self.path_reporter();
         let mut in_use = reporter.classes.clone();
         in_use.retain(|(name, _)| reporter.in_use.contains(name));
@@ -103,8 +103,8 @@ impl ServiceInner {
         self.cores.router.read_router(|router| {
             let fleet = router.fleet();
             let rules = router.rules();
-            let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
-            let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
+            let of_path = |finding: &PathFinding| reporter.fault(fleet, rules, finding);
+            let mut all = fleet.faults(&self.node, wrong, |engine| last_errors.get(engine), of_path);
             all.extend(fleet.ignored_faults(&self.node, rules));
             all.extend(fleet.unseen_limits(&in_use));
             all

@@ -258,8 +258,10 @@ impl ServiceInner {
 
     /// Warnings about this host's engine and paths.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
-        let failures = Failures::diagnose([(&self.node, &self.parts.gateway_log.failures())]);
-        let mut notes = Vec::from_iter(self.diagnoses().iter().map(ToString::to_string));
+        let failures = Failures::fault([(&self.node, &self.parts.gateway_log.failures())]);
+        let now_ms = self.cores.clock.now().wall_ms;
+        let mut notes =
+            Vec::from_iter(self.faults().into_iter().map(|fault| seam_findings::worded(fault, now_ms).to_string()));
         notes.extend(failures.map(|failures| failures.to_string()));
         if let Some(status) = self.parts.hosted.get().map(|hosted| hosted.summary())
             && !status.detail.is_empty()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seam_cores::policy::explain::explain_candidate;
 use seam_engines::State;
-use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
+use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading, worded};
 use seam_types::api::EngineLine;
 use seam_types::model::{NodeName, PathHealth, PathId, RailName, Reason};
 
@@ -22,8 +22,8 @@ impl Service {
         let now_ms = cores.clock.now().wall_ms;
         let history = &inner.parts.console.history;
         let paths = inner.path_details(None).await?;
-        let mut diagnoses = inner.diagnoses();
-        diagnoses.extend(inner.limit_diagnoses(&paths).await);
+        let mut faults = inner.faults();
+        faults.extend(inner.limit_faults(&paths).await);
         let mut report = Report {
             now_ms,
             draining_since_ms: cores.drain.draining_since_ms(),
@@ -74,7 +74,8 @@ impl Service {
         let unset = config.rails.iter().filter(|rail| rail.bandwidth_gbps.is_none());
         let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
         let nics = inner.parts.nics.borrow().clone();
-        if inner.parts.gateway.get().is_some() {
+        if let Some(gateway) = inner.parts.gateway.get() {
+            report.gateway_unready = gateway.why_unready(cores, &config);
             report.attainment = inner.parts.gateway_log.attainment(cores.clock.now().mono, &config);
             report.model_uses = cores.router.read(|fleet, _| fleet.model_uses(1.0 - config.highest_target_share()));
         }
@@ -82,7 +83,7 @@ impl Service {
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             excluded_engines: inner.excluded_engines(),
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps())).collect(),
-            diagnoses,
+            diagnoses: faults.into_iter().map(|fault| worded(fault, now_ms)).collect(),
             coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),
             readings: CellReading::all(&paths, &inner.reported_transfers(), &config.policy.thresholds),
             kv_network: inner.parts.kv_network.summary(&inner.node, &nics),

@@ -3,49 +3,47 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use seam_cores::kv_network::report::fault_line;
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, names};
+use seam_types::diagnosis::{Ends, Fault, Sensor, Site, names};
 use seam_types::model::NodeName;
 
-use crate::Cell;
+use crate::Row;
 
 /// Moves each fault that most senders see to the site that they have in common. `rows` are the paths of all senders.
-pub(super) fn locate(all: &mut [Diagnosis], rows: &[&[Cell]]) {
+pub(super) fn locate(all: &mut [Fault], rows: &[Row]) {
     let mut witnesses = BTreeMap::<(Site, bool), BTreeSet<NodeName>>::new();
-    for (wider, is_lost, sender) in all.iter().filter_map(wider_site) {
-        witnesses.entry((wider, is_lost)).or_default().insert(sender);
+    for fault in &*all {
+        if let Some((site, sender)) = wider_site(fault) {
+            witnesses.entry((site, fault.is_lost)).or_default().insert(sender.clone());
+        }
     }
     witnesses.retain(|(site, _), senders| senders.len() >= 2 && 2 * senders.len() > count_senders(site, rows));
-    for diagnosis in all {
-        if let Some((site, is_lost, _)) = wider_site(diagnosis)
-            && let Some(senders) = witnesses.get(&(site.clone(), is_lost))
-            && let Some(NetworkFault { sensor: Sensor::KvProbes { symptom }, .. }) = diagnosis.network.take()
+    for fault in all {
+        if let Some((site, _)) = wider_site(fault)
+            && let Some(senders) = witnesses.get(&(site.clone(), fault.is_lost))
         {
-            diagnosis.line = fault_line(&site, &symptom);
-            diagnosis.evidence += &format!(", as seen by {}", names(senders));
-            let fault = NetworkFault::new(site, Sensor::KvProbes { symptom }, is_lost);
-            *diagnosis = std::mem::take(diagnosis).in_network(fault);
+            fault.figures += &format!(", as seen by {}", names(senders));
+            fault.parts = site.hosts().into_iter().cloned().collect();
+            fault.site = site;
+            fault.ends = Ends::default();
         }
     }
 }
 
-/// For a fault that probes have found: where it lies if other senders have it too, whether it loses transfers, and who
-/// has found it. A drained host is no witness.
-fn wider_site(diagnosis: &Diagnosis) -> Option<(Site, bool, NodeName)> {
-    let NetworkFault { site, sensor: Sensor::KvProbes { .. }, is_lost, .. } = diagnosis.network.as_ref()? else {
-        return None;
-    };
-    match site {
-        Site::Pair { from, .. } | Site::From(from) if diagnosis.drained.contains(from) => None,
-        Site::Pair { from, to } => Some((Site::To(to.clone()), *is_lost, from.clone())),
-        Site::From(from) => Some((Site::Most, *is_lost, from.clone())),
+/// For a fault that probes have found: where it lies if other senders have it too, and who has found it. A drained host
+/// is no witness.
+fn wider_site(fault: &Fault) -> Option<(Site, &NodeName)> {
+    match &fault.site {
+        _ if fault.source != Some(Sensor::KvProbes) => None,
+        Site::Pair { from, .. } | Site::From(from) if fault.drained.contains(from) => None,
+        Site::Pair { from, to } => Some((Site::To(to.clone()), from)),
+        Site::From(from) => Some((Site::Most, from)),
         _ => None,
     }
 }
 
-fn count_senders(site: &Site, rows: &[&[Cell]]) -> usize {
+fn count_senders(site: &Site, rows: &[Row]) -> usize {
     match site {
-        Site::To(host) => rows.iter().filter(|row| row.iter().any(|cell| cell.to == *host)).count(),
+        Site::To(host) => rows.iter().filter(|row| row.cells.iter().any(|cell| cell.to == *host)).count(),
         _ => rows.len(),
     }
 }

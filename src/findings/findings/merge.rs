@@ -1,69 +1,67 @@
-//! Merges the diagnoses of all members and sensors, so that each fault is reported once.
+//! Merges the faults that all members and sensors have seen, so that each is reported once, and then words them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Diagnosis, Fault, Sensor, Topic};
 
-/// A fault's evidence quotes at most this many other diagnoses.
+use crate::text::worded;
+
+/// A fault's evidence quotes at most this many other witnesses.
 const MAX_WITNESSES: usize = 3;
 
-/// One fault: the diagnosis that describes it best, and those that add to it.
+/// One fault: the report that describes it best, and those that add to it.
 struct Merged {
-    lead: Diagnosis,
-    witnesses: Vec<Diagnosis>,
+    lead: Fault,
+    witnesses: Vec<Fault>,
 }
 
 /// Returns one diagnosis for each fault, those of the network first, and at most `limit` on each topic. Of two equal
-/// diagnoses, the earlier one is kept.
-pub(super) fn merge(mut all: Vec<Diagnosis>, limit: usize) -> Vec<Diagnosis> {
-    // A fault can be a hint to one gateway and critical to another, so the most severe diagnosis has to come first.
+/// reports, the earlier one is kept.
+pub(super) fn merge(mut all: Vec<Fault>, limit: usize, now_ms: u64) -> Vec<Diagnosis> {
+    // A fault can be a hint to one gateway and critical to another, so the most severe report has to come first.
     all.sort_by_cached_key(|it| {
-        let place = it.network.as_ref().map(|fault| (fault.site.clone(), !fault.is_lost, fault.sensor.clone()));
-        (!it.is_critical, it.topic == Topic::Hint, place)
+        (!it.is_critical, it.topic == Topic::Hint, it.source.map(|source| (it.site.clone(), !it.is_lost, source)))
     });
-    let mut lines = BTreeSet::new();
     // The key `None` holds the faults of the network, whose sensors have different topics.
     let mut groups = BTreeMap::<Option<Topic>, Vec<Merged>>::new();
-    for diagnosis in all {
-        if diagnosis.network.is_none() && !lines.insert(diagnosis.line.clone()) {
+    for fault in all {
+        if fault.source.is_none() && groups.values().flatten().any(|known| known.lead.is_like(&fault)) {
             continue;
         }
-        let key = if diagnosis.network.is_some() { None } else { Some(diagnosis.topic) };
-        let group = groups.entry(key).or_default();
-        if let Some(known) = group.iter_mut().find(|known| explains(&known.lead, &diagnosis)) {
-            known.absorb(diagnosis);
+        let group = groups.entry(if fault.source.is_some() { None } else { Some(fault.topic) }).or_default();
+        if let Some(known) = group.iter_mut().find(|known| explains(&known.lead, &fault)) {
+            known.absorb(fault);
         } else if group.len() < limit {
-            group.push(Merged { lead: diagnosis, witnesses: Vec::new() });
+            group.push(Merged { lead: fault, witnesses: Vec::new() });
         }
     }
-    groups.into_values().flatten().map(Merged::into_diagnosis).collect()
+    groups.into_values().flatten().map(|merged| merged.into_diagnosis(now_ms)).collect()
 }
 
-fn explains(lead: &Diagnosis, other: &Diagnosis) -> bool {
-    match (&lead.network, &other.network) {
-        // Maintenance at one end of a path says nothing about a host that is in service.
-        (Some(wide), Some(narrow)) => wide.explains(narrow) && lead.drained.is_empty() == other.drained.is_empty(),
+/// Whether `other` is a part or an effect of `lead`.
+fn explains(lead: &Fault, other: &Fault) -> bool {
+    let Some(source) = lead.source else {
         // An engine can have several verdicts of wrong output, each with an action of its own.
-        _ => lead.topic != Topic::Output && !lead.parts.is_empty() && lead.parts == other.parts,
-    }
+        return lead.topic != Topic::Output && !lead.parts.is_empty() && lead.parts == other.parts;
+    };
+    // Delays do not explain lost transfers, unless they come from a faulty NIC.
+    let is_as_bad = lead.is_lost || !other.is_lost || source == Sensor::Nic;
+    // Maintenance at one end of a path says nothing about a host that is in service.
+    lead.site.contains(&other.site) && is_as_bad && lead.drained.is_empty() == other.drained.is_empty()
 }
 
 /// Whether `other`, which is about the same fault, tells an operator nothing that `known` does not.
-fn repeats(known: &Diagnosis, other: &Diagnosis) -> bool {
-    match (&known.network, &other.network) {
-        (Some(wide), Some(narrow)) => {
-            let is_other_part = wide.site == narrow.site && wide.part != narrow.part;
-            // Each cause that probes can tell apart has its own advice.
-            let is_other_cause = known.topic == Topic::KvNetwork && known.advice != other.advice;
-            wide.has_same_sensor(narrow) && wide.is_lost == narrow.is_lost && !is_other_part && !is_other_cause
-        }
-        // A host's condition and a gateway say in different words that an engine is down or slow.
-        _ => matches!(known.topic, Topic::Host | Topic::Speed),
+fn repeats(known: &Fault, other: &Fault) -> bool {
+    if known.source.is_none() {
+        // A host's condition and a gateway both report that an engine is down or slow.
+        return known.is_like(other) || matches!(known.topic, Topic::Host | Topic::Speed);
     }
+    let is_other_part = known.site == other.site && known.ends != other.ends;
+    known.source == other.source && known.is_lost == other.is_lost && !is_other_part && !known.has_other_cause(other)
 }
 
 impl Merged {
-    fn absorb(&mut self, other: Diagnosis) {
+    fn absorb(&mut self, other: Fault) {
         self.lead.wants_drain |= other.wants_drain && other.parts == self.lead.parts;
         let is_known = [&self.lead].into_iter().chain(&self.witnesses).any(|known| repeats(known, &other));
         if !is_known && self.witnesses.len() < MAX_WITNESSES {
@@ -71,17 +69,15 @@ impl Merged {
         }
     }
 
-    fn into_diagnosis(self) -> Diagnosis {
-        let Self { mut lead, witnesses } = self;
-        if let Some(fault) = &mut lead.network {
-            fault.is_lost |= witnesses.iter().any(Diagnosis::loses_transfers);
-        }
+    fn into_diagnosis(self, now_ms: u64) -> Diagnosis {
+        let mut lead = worded(self.lead, now_ms);
         let mut evidence = vec![lead.evidence];
-        for Diagnosis { line, evidence: figures, .. } in witnesses {
+        for witness in self.witnesses {
+            let Diagnosis { line, evidence: figures, fault, .. } = worded(witness, now_ms);
+            lead.fault.is_lost |= fault.is_lost;
             evidence.push(if figures.is_empty() { line } else { format!("{line}: {figures}") });
         }
         evidence.retain(|text| !text.is_empty());
-        lead.evidence = evidence.join("; ");
-        lead
+        Diagnosis { evidence: evidence.join("; "), ..lead }
     }
 }

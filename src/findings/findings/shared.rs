@@ -2,16 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use seam_types::diagnosis::names;
-use seam_types::diagnosis::{Diagnosis, Site, Topic};
+use seam_types::diagnosis::{Site, Symptom, names};
 use seam_types::model::NodeName;
 
 use super::Findings;
-use super::network::{at_site, likely_cause, on_rail};
-use crate::Cell;
-use crate::text::since;
-
-type Pair<'a> = (&'a NodeName, &'a Cell);
+use super::network::{Pair, likely_cause, only_rail};
 
 impl<'a> Findings<'a> {
     /// Reports one shared cause if most pairs of hosts are bad, and no single host explains them. Draining hosts would
@@ -29,24 +24,17 @@ impl<'a> Findings<'a> {
         if 2 * shared.len() <= all.len() || destinations.len() < 2 || sources.iter().any(explains_all) {
             return bad;
         }
-        if self.report_recovery("the network between most hosts", &shared) {
-            return others;
+        let symptom = Symptom::MostPathsBad {
+            rail: only_rail(&shared),
+            is_lossy: shared.iter().all(|(_, cell)| cell.lossy),
+            bad: shared.len(),
+            all: all.len(),
+            sender: if sources.len() == 1 { sources.first().copied().cloned() } else { None },
+        };
+        if let Some(fault) = self.report_cells(Site::Most, symptom, &shared) {
+            let worst = if fault.figures.is_empty() { "" } else { "; the worst has " };
+            fault.figures = format!("from {} to {}{worst}{}", names(&sources), names(&destinations), fault.figures);
         }
-        let symptom = if shared.iter().all(|(_, cell)| cell.lossy) { "lose packets" } else { "are slow" };
-        let rail = on_rail(&shared);
-        let since = since(shared.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
-        let line = format!("the paths of {} of {} host pairs {symptom}{rail}{since}", shared.len(), all.len());
-        let mut evidence = format!("from {} to {}", names(&sources), names(&destinations));
-        let figures = self.figures(&shared);
-        if !figures.is_empty() {
-            evidence = format!("{evidence}; the worst has {figures}");
-        }
-        let suspects =
-            if sources.len() == 1 { format!("the NIC of {}", names(&sources)) } else { "a spine".to_owned() };
-        let advice =
-            format!("check what they share, such as {suspects}, a switch or other traffic; no drain would help");
-        let found = Diagnosis::new(Topic::Paths, line).with_evidence(evidence).with_advice(advice);
-        self.faults.push(at_site(found, Site::Most, &shared));
         others
     }
 
@@ -54,7 +42,7 @@ impl<'a> Findings<'a> {
     /// has a faulty NIC.
     fn is_witness(&self, (source, cell): &Pair<'_>) -> bool {
         let is_sound = |node: &NodeName| {
-            let has_nic_fault = self.evidence.nics.get(node).and_then(|nics| likely_cause(nics)).is_some();
+            let has_nic_fault = self.mesh.nics.get(node).and_then(|nics| likely_cause(nics)).is_some();
             self.is_reachable(node) && !self.is_drained(node) && !has_nic_fault
         };
         !cell.taken_out && is_sound(source) && is_sound(&cell.to)

@@ -8,9 +8,9 @@ use crate::local_drains::LocalDrains;
 #[test]
 fn faults_of_a_drained_host_and_its_paths_are_notices() {
     let nics = json!({"d1": [{"name": "eno1", "fault": "flaps"}]});
-    let link = Diagnosis::new(Topic::KvNetwork, "the link is lossy").blaming([&node("p1"), &node("d1")]);
-    let diagnoses = vec![Diagnosis { is_critical: true, ..link.with_alert("SeamPathQuarantined") }];
-    let evidence = Evidence { nics: serde_json::from_value(nics).unwrap(), diagnoses, ..Evidence::default() };
+    let link = Fault::note(Topic::KvNetwork, "the link is lossy", "").blaming([&node("p1"), &node("d1")]);
+    let faults = vec![Fault { is_critical: true, ..link.with_alert("SeamPathQuarantined") }];
+    let evidence = Evidence { nics: serde_json::from_value(nics).unwrap(), faults, ..Evidence::default() };
     let engine = json!({"state": "dead", "url": "", "detail": "", "models": [], "requests": 0});
     let d1 = json!({"draining_since_ms": A_MINUTE_AGO, "engine": engine, "frozen": true});
     for blame in ["source", "destination", "between"] {

@@ -102,9 +102,9 @@ fn a_limit_that_no_healthy_path_meets_is_one_finding_about_its_class() {
     assert_eq!(diagnose(&[path("healthy", 31.0), path("healthy", 29.0)]), None);
     assert_eq!(diagnose(&[path("degraded_usable", 31.0)]), None, "a gray path is the network's fault");
     let unused = unmet_latency_limit(&node("p1"), &class, &[path("healthy", 31.0)], false);
-    let diagnoses = unused.into_iter().chain(diagnose(&[path("healthy", 31.0)])).collect();
+    let faults = unused.into_iter().chain(diagnose(&[path("healthy", 31.0)])).collect();
     let members = [("p0", refusing(&json!([["d0", "rejected_latency_sla_violation"]]))), ("d0", json!({}))];
-    let mesh = mesh_with(members, &Evidence { diagnoses, ..Evidence::default() });
+    let mesh = mesh_with(members, &Evidence { faults, ..Evidence::default() });
     assert_eq!(mesh.findings.len(), 1, "{:?}", mesh.findings);
     assert_eq!(
         mesh.headline,
@@ -118,8 +118,8 @@ fn a_limit_that_no_healthy_path_meets_is_one_finding_about_its_class() {
 fn a_bandwidth_that_is_never_reached_is_one_notice_with_both_figures() {
     let note = |host, achieved| unreached_bandwidth(&node(host), &"r0".parse().unwrap(), 400.0, achieved);
     assert_eq!(note("p0", 250.0), None);
-    let diagnoses = [note("p0", 2.5), note("p1", 2.4)].into_iter().flatten().collect();
-    let mesh = mesh_with([("p0", json!({})), ("d0", json!({}))], &Evidence { diagnoses, ..Evidence::default() });
+    let faults = [note("p0", 2.5), note("p1", 2.4)].into_iter().flatten().collect();
+    let mesh = mesh_with([("p0", json!({})), ("d0", json!({}))], &Evidence { faults, ..Evidence::default() });
     let [finding] = &mesh.findings[..] else { panic!("{:?}", mesh.findings) };
     assert_eq!(finding.level, Level::Notice);
     assert!(finding.text.contains("400 Gb/s") && finding.text.contains("2.50 Gb/s"), "{}", finding.text);

@@ -104,7 +104,9 @@ fn times(request: &RequestRecord) -> Option<String> {
     // Omit very short stages (below both 0.5 % of the total and 10 ms), because they would clutter the line.
     let stages = request.stage_ms.iter().filter(|(_, ms)| *ms >= (total_ms / 200.0).min(10.0));
     for (index, (stage, ms)) in stages.enumerate() {
-        text += &format!(" {} {} {}", if index == 0 { '=' } else { '+' }, stage.replace('_', " "), number(ms));
+        // The cost of an endpoint has a term `queue` too, which estimates the wait in the engine.
+        let stage = if stage == "queue" { "gateway queue" } else { &stage.replace('_', " ") };
+        text += &format!(" {} {stage} {}", if index == 0 { '=' } else { '+' }, number(ms));
     }
     if request.is_streamed
         && (200..400).contains(&request.status)
@@ -166,8 +168,7 @@ fn cause(request: &RequestRecord, decisions: &[&DecisionRecord]) -> Option<Strin
                 text += ", which the prefill engine has not timed separately";
             } else if stage == "transfer" && request.stage_ms.first_step.is_none() {
                 text += &format!(", including the wait and the first step on {decode}");
-            } else if stage == "transfer" && !request.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
-            {
+            } else if stage == "transfer" && !request.prefill_awaits_transfer() {
                 text += &format!(", including any wait for a place in the batch on {decode}");
             }
             let mut candidates = decisions.iter().flat_map(|record| &record.candidates);
@@ -299,6 +300,12 @@ mod tests {
             "Request r went to p0 and d1, avoiding d0 rank 1, and had its first token after 1000 ms, mostly spent on \
              the KV transfer."
         );
+    }
+
+    #[test]
+    fn the_wait_in_the_gateway_is_told_apart_from_an_engines_queue() {
+        let text = times(&request(json!({"stage_ms": {"queue": 900.0, "prefill": 100.0}}))).unwrap();
+        assert_eq!(text, "first token after 1000 ms = gateway queue 900 + prefill 100; the last after 1500 ms");
     }
 
     #[test]

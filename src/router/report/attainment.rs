@@ -2,9 +2,11 @@
 
 use std::ops::Not;
 
+use seam_types::model::coded;
 use serde::{Deserialize, Serialize};
 
 use super::record::{NotSplit, RequestRecord};
+use super::stage_times::StageTimes;
 use crate::engines::EngineRole;
 use crate::request::{Targets, late_after_ms};
 
@@ -34,44 +36,29 @@ pub struct Congestion {
     pub was_transfer_overdue: bool,
 }
 
-/// Why a request has missed a target.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum MissCause {
-    /// The prompt would have missed the target on an idle engine too.
-    LongPrompt,
-    PrefillWait,
-    DecodeWait,
-    /// The KV transfer.
-    Path,
-    Retry,
-    /// The time per token.
-    SlowSteps,
-    /// The client took long to send the request.
-    Upload,
-    /// The gateway or an engine failed the request.
-    Failure,
-    /// A cause that a later version has added.
-    #[serde(other)]
-    Other,
-}
+coded!(
+    /// Why a request has missed a target.
+    MissCause {
+        /// The prompt would have missed the target on an idle engine too.
+        LongPrompt = "long_prompt",
+        PrefillWait = "prefill_wait",
+        DecodeWait = "decode_wait",
+        /// The KV transfer.
+        Path = "path",
+        Retry = "retry",
+        /// The time per token.
+        SlowSteps = "slow_steps",
+        /// The client took long to send the request.
+        Upload = "upload",
+        /// The gateway or an engine failed the request.
+        Failure = "failure",
+        /// A cause that a later version has added.
+        #[serde(other)]
+        Other = "other",
+    }
+);
 
 impl MissCause {
-    /// The label in metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::LongPrompt => "long_prompt",
-            Self::PrefillWait => "prefill_wait",
-            Self::DecodeWait => "decode_wait",
-            Self::Path => "path",
-            Self::Retry => "retry",
-            Self::SlowSteps => "slow_steps",
-            Self::Upload => "upload",
-            Self::Failure => "failure",
-            Self::Other => "other",
-        }
-    }
-
     /// The cause as a noun phrase.
     pub fn words(self) -> &'static str {
         match self {
@@ -92,7 +79,7 @@ impl MissCause {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Judgement {
-    /// Whether the first token met its target; `None` if there is none.
+    /// Whether the first token met its target; `None` if there is none, or if that is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub met_ttft: Option<bool>,
     /// Whether the time per token met its target; `None` if there is none, or if the response had only one token.
@@ -102,45 +89,84 @@ pub struct Judgement {
     /// took many times as long as it should.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<MissCause>,
+    /// The response was not streamed, and its times leave a target undecided.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_incomplete: bool,
 }
 
 impl Judgement {
-    /// Judges a request that has ended. Only a stream shows when its tokens were ready, so no other request is judged.
-    /// Nor is one that its client got wrong.
-    pub fn of(request: &RequestRecord, targets: Targets, is_strict: bool) -> Option<Self> {
-        let is_invalid = (400..500).contains(&request.status) && request.status != 429;
-        if !request.is_streamed || is_invalid {
+    /// Judges a request that has ended, unless its client got it wrong.
+    pub fn of(request: &RequestRecord, targets: Targets, is_strict: bool, has_choices: bool) -> Option<Self> {
+        if (400..500).contains(&request.status) && request.status != 429 {
             return None;
         }
-        let has_failed = request.is_failed || request.status >= 400;
+        if request.is_failed || request.status >= 400 {
+            let [met_ttft, met_tpot] = [targets.ttft_us, targets.tpot_us].map(|target| target.and(Some(false)));
+            met_ttft.or(met_tpot)?;
+            return Some(Self { met_ttft, met_tpot, cause: Some(MissCause::Failure), is_incomplete: false });
+        }
+        if request.is_streamed {
+            Self::of_stream(request, targets, is_strict)
+        } else {
+            Self::of_whole_response(request, targets, has_choices)
+        }
+    }
+
+    fn of_stream(request: &RequestRecord, targets: Targets, is_strict: bool) -> Option<Self> {
         let waited_ms = request.first_byte_ms.or(request.total_ms)?;
         let limit_ms = match targets.ttft_us {
             Some(target_us) => Some(target_us as f64 / 1e3),
-            None if is_strict && !has_failed => request.congestion.compute_ms.map(late_after_ms),
+            None if is_strict => request.congestion.compute_ms.map(late_after_ms),
             None => None,
         };
         let missed_limit_ms = limit_ms.filter(|limit_ms| waited_ms > *limit_ms);
+        let met_ttft = targets.ttft_us.and(Some(missed_limit_ms.is_none()));
+        let met_tpot = targets.tpot_us.zip(request.per_token_ms).map(|(target_us, ms)| ms * 1e3 <= target_us as f64);
         // A client that leaves before its first token is due says nothing about that token.
-        if request.status == 0 && missed_limit_ms.is_none() {
-            return None;
-        }
-        let met_ttft = targets.ttft_us.map(|_| missed_limit_ms.is_none() && !has_failed);
-        let met_tpot = match (targets.tpot_us, request.per_token_ms) {
-            (Some(_), _) if has_failed => Some(false),
-            (Some(target_us), Some(ms)) => Some(ms * 1e3 <= target_us as f64),
-            _ => None,
-        };
-        if limit_ms.is_none() && met_tpot.is_none() {
+        if request.status == 0 && missed_limit_ms.is_none() || limit_ms.is_none() && met_tpot.is_none() {
             return None;
         }
         let cause = match missed_limit_ms {
-            _ if has_failed => Some(MissCause::Failure),
             Some(limit_ms) => Some(cause_of_late_start(request, limit_ms)),
             None if met_tpot != Some(false) => None,
             None if request.tries.iter().any(|attempt| attempt.was_moved()) => Some(MissCause::Retry),
             None => Some(MissCause::SlowSteps),
         };
-        Some(Self { met_ttft, met_tpot, cause })
+        Some(Self { met_ttft, met_tpot, cause, is_incomplete: false })
+    }
+
+    /// A response that is not streamed gives only bounds: its tokens came after its prefill, and before its end.
+    fn of_whole_response(request: &RequestRecord, targets: Targets, has_choices: bool) -> Option<Self> {
+        let [ttft_ms, tpot_ms] = [targets.ttft_us, targets.tpot_us].map(|us| Some(us? as f64 / 1e3));
+        let total_ms = request.total_ms?;
+        let has_left = request.status == 0;
+        if ttft_ms.or(tpot_ms).is_none() || has_left && ttft_ms.is_none_or(|limit_ms| total_ms <= limit_ms) {
+            return None;
+        }
+        let StageTimes { receive, queue, retry, slices, prefill, .. } = request.stage_ms;
+        // A prefill leg that awaits its transfer can end long after the first token.
+        let prefill = if request.has_transfer_in_prefill() { None } else { prefill };
+        let earliest_ms: f64 = [receive, queue, retry, slices, prefill].into_iter().flatten().sum();
+        let mut judgement = Self::default();
+        match ttft_ms {
+            Some(limit_ms) if total_ms <= limit_ms => judgement.met_ttft = Some(true),
+            Some(limit_ms) if earliest_ms > limit_ms => {
+                judgement.met_ttft = Some(false);
+                judgement.cause = Some(cause_of_late_start(request, limit_ms));
+            }
+            Some(_) => judgement.is_incomplete = true,
+            None => {}
+        }
+        if let Some(limit_ms) = tpot_ms {
+            let is_counted = !has_left && !has_choices && !request.estimated.output;
+            let gaps = request.output_tokens.saturating_sub(1) as f64;
+            if is_counted && (gaps == 0.0 || total_ms - earliest_ms <= gaps * limit_ms) {
+                judgement.met_tpot = Some(true);
+            } else {
+                judgement.is_incomplete = true;
+            }
+        }
+        Some(judgement)
     }
 }
 
@@ -165,8 +191,14 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
         MissCause::PrefillWait
     };
     let cause_of_step = if was_decode_full { MissCause::DecodeWait } else { MissCause::SlowSteps };
-    let cause_of_transfer =
-        if is_pushed || was_decode_full && !was_path_gray { cause_of_step } else { MissCause::Path };
+    let cause_of_transfer = if is_pushed || was_decode_full && !was_path_gray {
+        cause_of_step
+    } else if request.prefill_awaits_transfer() && !was_path_gray {
+        // Such a prefill engine notices the end of a transfer only between batches, so its figure includes the next one.
+        MissCause::PrefillWait
+    } else {
+        MissCause::Path
+    };
     let waited_for_decode = queued_for == Some(EngineRole::Decode);
     let parts = [
         (MissCause::Upload, stages.receive),
@@ -188,8 +220,9 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
 
 #[cfg(test)]
 mod tests {
+    use seam_engines::connector::Connector;
+
     use super::*;
-    use crate::StageTimes;
 
     const TARGETS: Targets = Targets { ttft_us: Some(450_000), tpot_us: Some(40_000) };
 
@@ -206,7 +239,7 @@ mod tests {
     }
 
     fn judged(request: &RequestRecord) -> Option<(Option<bool>, Option<bool>, Option<MissCause>)> {
-        Judgement::of(request, TARGETS, true).map(|it| (it.met_ttft, it.met_tpot, it.cause))
+        Judgement::of(request, TARGETS, true, false).map(|it| (it.met_ttft, it.met_tpot, it.cause))
     }
 
     fn left_after(ms: f64) -> RequestRecord {
@@ -229,11 +262,54 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_timed_or_is_the_clients_fault_is_not_judged() {
-        assert_eq!(judged(&RequestRecord { is_streamed: false, ..timely() }), None);
+    fn what_is_the_clients_fault_is_not_judged() {
         assert_eq!(judged(&RequestRecord { status: 400, ..timely() }), None);
         assert_eq!(judged(&left_after(100.0)), None);
         assert_eq!(judged(&left_after(451.0)), Some((Some(false), None, Some(MissCause::PrefillWait))));
+    }
+
+    #[test]
+    fn a_response_that_is_not_streamed_is_judged_as_far_as_its_times_prove() {
+        let whole = |prefill_ms: f64, rest_ms: f64| {
+            let stage_ms =
+                StageTimes { prefill: Some(prefill_ms), transfer_and_decode: Some(rest_ms), ..StageTimes::default() };
+            RequestRecord {
+                is_streamed: false,
+                per_token_ms: None,
+                output_tokens: 11,
+                total_ms: Some(prefill_ms + rest_ms),
+                stage_ms,
+                ..timely()
+            }
+        };
+        let failed = RequestRecord { status: 503, ..whole(1.0, 1.0) };
+        let pushed = RequestRecord { connector: Some(Connector::Sglang), ..whole(600.0, 10.0) };
+        for (request, has_choices, expected) in [
+            (whole(100.0, 350.0), false, (Some(true), Some(true), None, false)),
+            (whole(100.0, 350.0), true, (Some(true), None, None, true)),
+            (whole(100.0, 400.0), false, (None, Some(true), None, true)),
+            (whole(100.0, 401.0), false, (None, None, None, true)),
+            (whole(451.0, 100.0), false, (Some(false), Some(true), Some(MissCause::PrefillWait), false)),
+            (failed, false, (Some(false), Some(false), Some(MissCause::Failure), false)),
+            (pushed, false, (None, None, None, true)),
+        ] {
+            let it = Judgement::of(&request, TARGETS, true, has_choices).unwrap();
+            assert_eq!((it.met_ttft, it.met_tpot, it.cause, it.is_incomplete), expected, "{:?}", request.stage_ms);
+        }
+        assert_eq!(Judgement::of(&whole(9_000.0, 1.0), Targets::NONE, true, false), None);
+        assert_eq!(judged(&RequestRecord { status: 0, ..whole(100.0, 1.0) }), None);
+    }
+
+    #[test]
+    fn the_next_batch_of_an_sglang_prefill_engine_is_not_blamed_on_a_healthy_path() {
+        let stage_ms =
+            StageTimes { prefill: Some(110.0), transfer: Some(900.0), first_step: Some(10.0), ..StageTimes::default() };
+        for (was_path_gray, cause) in [(false, MissCause::PrefillWait), (true, MissCause::Path)] {
+            let congestion = Congestion { was_path_gray, ..timely().congestion };
+            let connector = Some(Connector::Sglang);
+            let request = RequestRecord { first_byte_ms: Some(1_020.0), connector, stage_ms, congestion, ..timely() };
+            assert_eq!(judged(&request).unwrap().2, Some(cause));
+        }
     }
 
     #[test]
@@ -241,13 +317,13 @@ mod tests {
         let cause_after = |ms, is_strict| {
             let stage_ms = StageTimes { prefill: Some(ms), ..StageTimes::default() };
             let request = RequestRecord { first_byte_ms: Some(ms), stage_ms, ..timely() };
-            Judgement::of(&request, Targets::NONE, is_strict).map(|it| (it.met_ttft, it.cause))
+            Judgement::of(&request, Targets::NONE, is_strict, false).map(|it| (it.met_ttft, it.cause))
         };
         assert_eq!(cause_after(1_900.0, true), Some((None, None)));
         assert_eq!(cause_after(9_500.0, true), Some((None, Some(MissCause::PrefillWait))));
         assert_eq!(cause_after(9_500.0, false), None);
         let late = RequestRecord { first_byte_ms: Some(9_500.0), ..timely() };
-        assert!(Judgement::of(&late, Targets { ttft_us: None, ..TARGETS }, true).unwrap().cause.is_some());
+        assert!(Judgement::of(&late, Targets { ttft_us: None, ..TARGETS }, true, false).unwrap().cause.is_some());
     }
 
     #[test]

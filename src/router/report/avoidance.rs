@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use seam_cores::policy::limits::Limits;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Site, Symptom, Topic};
 use seam_types::model::{NodeName, WorkloadName};
 
 use super::path_findings::PathFinding;
@@ -46,7 +46,7 @@ impl Fleet {
         match self.avoidance(finding, rules) {
             Avoidance::OtherRouter => "your router may still use these paths".to_owned(),
             Avoidance::FixedPolicy => "every class still uses these paths, because of the gateway's policy".to_owned(),
-            Avoidance::ByClass if finding.is_lost || admitted.is_empty() => "avoided by every class".to_owned(),
+            Avoidance::ByClass if finding.fault.is_lost || admitted.is_empty() => "avoided by every class".to_owned(),
             _ if refused.is_empty() => "within the limits of every class".to_owned(),
             Avoidance::NoHealthyPath => format!("over the limits of {avoiding}, but no healthy path is left"),
             Avoidance::ByClass => match listed(&admitted, in_use) {
@@ -57,7 +57,7 @@ impl Fleet {
     }
 
     fn avoidance(&self, finding: &PathFinding, rules: &Rules) -> Avoidance {
-        if self.coverage().is_watching {
+        if self.is_watching() {
             return Avoidance::OtherRouter;
         }
         let Path { from: sender, model, .. } = finding.example;
@@ -92,28 +92,27 @@ impl Fleet {
 
     /// A notice that the configured policy ignores costs. It is shown while there is a fault that only cost-based
     /// routing would avoid.
-    pub fn ignored_faults(&self, gateway: &NodeName, rules: &Rules) -> Option<Diagnosis> {
+    pub fn ignored_faults(&self, gateway: &NodeName, rules: &Rules) -> Option<Fault> {
         let mut ranks = self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| &it.endpoints);
         let (key, policy, leg) = match (rules.prefill_policy, rules.decode_policy) {
-            (prefill, decode) if prefill == rules.policy && decode == rules.policy => ("policy", rules.policy, ""),
-            (Policy::Seam, Policy::Seam) => ("policy", rules.policy, "aggregated "),
-            (prefill, Policy::Seam) => ("prefill_policy", prefill, "prefill "),
-            (_, decode) => ("decode_policy", decode, "decode "),
+            (prefill, decode) if prefill == rules.policy && decode == rules.policy => ("policy", rules.policy, None),
+            (Policy::Seam, Policy::Seam) => ("policy", rules.policy, Some("aggregated")),
+            (prefill, Policy::Seam) => ("prefill_policy", prefill, Some("prefill")),
+            (_, decode) => ("decode_policy", decode, Some("decode")),
         };
-        let method = match policy {
-            Policy::Seam => return None,
-            Policy::RoundRobin => "by round robin",
-            Policy::Random => "at random",
-        };
+        if policy == Policy::Seam {
+            return None;
+        }
         let has_fault = !self.paths.link_faults().is_empty()
             || self.path_findings().iter().any(|it| self.avoidance(it, rules) == Avoidance::FixedPolicy)
             || ranks.any(|it| it.speed.if_slow().is_some() || it.nic_is_down == Some(false));
-        if !has_fault || self.coverage().is_watching {
+        if !has_fault || self.is_watching() {
             return None;
         }
-        let found = Diagnosis::new(Topic::Hint, format!("{gateway} chooses {leg}engines {method}"))
-            .with_evidence("this policy ignores gray paths and slow engines");
-        Some(found.with_advice(format!("remove --{} or gateway.{key}", key.replace('_', "-"))))
+        let is_random = policy == Policy::Random;
+        let symptom = Symptom::IgnoresFaults { key: key.to_owned(), leg: leg.map(str::to_owned), is_random };
+        let found = Fault::new(Topic::Hint, Site::Node(gateway.clone()), symptom);
+        Some(found.with_figures("this policy ignores gray paths and slow engines"))
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use seam_types::core::Mono;
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
-use seam_types::model::Role;
+use seam_types::diagnosis::{Ends, Fault, Sensor, Site, Symptom, Topic};
+use seam_types::model::{NodeName, Role};
 
 use crate::engines::{Engine, EngineId};
 use crate::fleet::Fleet;
@@ -17,7 +17,7 @@ const MIN_PAUSE_MS: u32 = 100;
 const MIN_PAUSED_PERCENT: u8 = 5;
 
 /// The sender and the receiver that some pairs have in common.
-type Ends = (Option<EngineId>, Option<EngineId>);
+type SharedEnds = (Option<EngineId>, Option<EngineId>);
 
 /// The latest transfers of the pairs that share an end.
 #[derive(Default)]
@@ -50,11 +50,11 @@ impl Tally {
 impl Fleet {
     /// The slow links that break the limits of a class in use. A link is attributed to an engine if several of the
     /// engine's pairs are slow, and none is quick.
-    pub(super) fn slow_links(&self) -> Vec<Diagnosis> {
+    pub(super) fn slow_links(&self) -> Vec<Fault> {
         if self.paths.pairs().all(|(_, record)| record.slow_run.is_none()) {
             return Vec::new();
         }
-        let mut tallies = BTreeMap::<Ends, Tally>::new();
+        let mut tallies = BTreeMap::<SharedEnds, Tally>::new();
         for (&(from, to), record) in self.paths.pairs().filter(|(pair, _)| self.is_clear_pair(**pair)) {
             for ends in [(Some(from), None), (None, Some(to)), (Some(from), Some(to))] {
                 tallies.entry(ends).or_default().add(self.now, record);
@@ -80,39 +80,32 @@ impl Fleet {
         from.is_up() && to.is_up() && self.paths.condition(to.path_from(from.end(None), None)) != PathCondition::Gray
     }
 
-    fn slow_link(&self, (from, to): Ends, run: SlowRun) -> Option<Diagnosis> {
+    fn slow_link(&self, (from, to): SharedEnds, run: SlowRun) -> Option<Fault> {
         let [from, to] = [from, to].map(|id| self.engines.by_id(id?));
         let site = Site::between(from.map(Engine::host_name), to.map(Engine::host_name))?;
-        let words = [("from", from), ("to", to)].map(|(word, engine)| Some(format!("{word} {}", engine?.contact.name)));
-        let scope = Vec::from_iter(words.into_iter().flatten()).join(" ");
+        let [from, to] = [from, to].map(|engine| Some(&engine?.contact.name));
+        let ends = Ends { from: from.map(NodeName::to_string), to: to.map(NodeName::to_string) };
         let SlowRun { count, tokens, own_ms, peers_ms, .. } = run;
-        let found = Diagnosis::new(Topic::Hint, format!("KV transfers {scope} are slow"))
-            .with_evidence(format!(
-                "{count} were slow, and none quick: {tokens} tokens took {own_ms} ms, against {peers_ms} ms on other pairs"
-            ))
-            .with_advice("unless the hosts are farther apart than others, check the rate of their NICs and PCIe slots")
-            .in_network(NetworkFault { part: scope, ..NetworkFault::new(site, Sensor::Transfers, false) });
-        Some(found.blaming(from.into_iter().chain(to).map(|engine| &engine.contact.name)))
+        let figures = format!(
+            "{count} were slow, and none quick: {tokens} tokens took {own_ms} ms, against {peers_ms} ms on other pairs"
+        );
+        let found = Fault::of_network(Sensor::Transfers, site, Symptom::SlowLink).blaming(from.into_iter().chain(to));
+        Some(Fault { topic: Topic::Hint, ends, figures, ..found })
     }
 
     /// The decode engines that keep pausing. On an aggregated engine, pauses cannot be told from prompts.
-    pub(super) fn pausing_engines(&self) -> Vec<Diagnosis> {
+    pub(super) fn pausing_engines(&self) -> Vec<Fault> {
         let mut all = Vec::new();
         for engine in self.engines.iter().filter(|it| it.is_up() && it.has_role(Role::Decode)) {
             let worst = engine.endpoints.iter().filter_map(|rank| rank.speed.pauses).max_by_key(|it| it.percent);
             if !engine.status.aggregated_only
                 && let Some(pauses) = worst.filter(|it| it.ms >= MIN_PAUSE_MS && it.percent >= MIN_PAUSED_PERCENT)
             {
-                let name = &engine.contact.name;
-                let found = Diagnosis::new(Topic::Hint, format!("{name} keeps pausing"))
-                    .with_evidence(format!(
-                        "steps of up to {} ms, which compute no prompt, take up to {} % of its time",
-                        pauses.ms, pauses.percent
-                    ))
-                    .with_advice(
-                        "look for garbage collections, compilations or adapter loads, and check its CPU limit",
-                    );
-                all.push(found.blaming([name]));
+                let figures = format!(
+                    "steps of up to {} ms, which compute no prompt, take up to {} % of its time",
+                    pauses.ms, pauses.percent
+                );
+                all.push(Fault::of_engine(Topic::Hint, &engine.contact.name, Symptom::Pauses).with_figures(figures));
             }
         }
         all

@@ -5,15 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use seam_types::api::Status;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Site, Symptom, Topic, names};
 use seam_types::model::NodeName;
 
 use crate::engines::Engine;
 use crate::fleet::Fleet;
-
-/// A finding names at most this many pods.
-const MAX_NAMED_PODS: usize = 3;
 
 /// What is known about one base model.
 #[derive(Default)]
@@ -32,12 +28,12 @@ impl Fleet {
     }
 
     /// The models that are down while others are served. If all models are down, the engines' own findings say enough.
-    pub(super) fn model_outages(&self) -> Vec<Diagnosis> {
+    pub(super) fn model_outages(&self) -> Vec<Fault> {
         if !self.can_serve(self.checks.may_aggregate) {
             return Vec::new();
         }
         let down = self.deployments().into_iter().filter(|(model, it)| self.is_available(model, it) == Some(false));
-        down.map(|(model, deployment)| Diagnosis { is_critical: true, ..outage(model, &deployment) }).collect()
+        down.map(|(model, deployment)| Fault { is_critical: true, ..outage(model, &deployment) }).collect()
     }
 
     fn deployments(&self) -> BTreeMap<&str, Deployment<'_>> {
@@ -77,19 +73,11 @@ impl Fleet {
     }
 }
 
-fn outage(model: &str, Deployment { engines, unready_pods, .. }: &Deployment<'_>) -> Diagnosis {
-    let line = format!("the model {model} has no engine that can serve it");
-    let found = match unready_pods.as_slice() {
-        [] if engines.is_empty() => Diagnosis::new(Topic::Host, line)
-            .with_evidence("clients still ask for it")
-            .with_advice("start an engine for it"),
-        [] => Diagnosis::new(Topic::Host, line).with_advice("run seamctl engines"),
-        pods => {
-            let names = Vec::from_iter(pods.iter().take(MAX_NAMED_PODS).map(|name| name.as_str()));
-            Diagnosis::new(Topic::Host, format!("{}{line}", Status::DISCOVERY_NOTE))
-                .with_evidence(format!("not ready: {}", names.join(", ")))
-                .with_advice("read the pods' events and logs")
-        }
+fn outage(model: &str, Deployment { engines, unready_pods, .. }: &Deployment<'_>) -> Fault {
+    let (symptom, figures) = match unready_pods.as_slice() {
+        [] if engines.is_empty() => (Symptom::NoEngine, "clients still ask for it".to_owned()),
+        [] => (Symptom::EnginesDown, String::new()),
+        pods => (Symptom::UnreadyPods, format!("not ready: {}", names(pods))),
     };
-    found.with_alert("SeamModelDown")
+    Fault::new(Topic::Host, Site::Model(model.to_owned()), symptom).with_figures(figures).with_alert("SeamModelDown")
 }

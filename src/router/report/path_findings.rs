@@ -2,71 +2,44 @@
 //! transfers allow.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use seam_types::core::Mono;
-use seam_types::diagnosis::{Diagnosis, NetworkFault, Sensor, Site, Topic};
+use seam_types::diagnosis::{Ends, Fault, Lateness, Sensor, Site, Suspicion, Symptom, Topic};
 use seam_types::model::NodeName;
 
 use crate::engines::{EndpointId, EngineId};
 use crate::fleet::Fleet;
-use crate::paths::{End, Part, Path, Paths, Reference, Side, Suspect, Symptom};
+use crate::paths::{self, End, Part, Path, Paths, Reference, Side, Suspect};
 
 /// If a model has at least this many gray pairs, they are merged into one finding.
 const MANY_PAIRS: usize = 3;
 
 /// A gray part of the KV paths.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PathFinding {
     /// The sending engine, unless the fault spans several.
     pub prefill: Option<NodeName>,
     /// The receiving engine, unless the fault spans several.
     pub decode: Option<NodeName>,
-    /// Describes the affected transfers, for example `to d0 rank 3`.
-    pub scope: String,
     /// The start of its first late transfer.
     pub since: Mono,
-    /// Its transfers hang or fail, which no class tolerates.
-    pub is_lost: bool,
-    /// It is within the limits of all classes in use.
-    pub is_harmless: bool,
     /// The path of its last late transfer.
     pub example: Path,
-    site: Site,
-    symptom: &'static str,
-    evidence: String,
-    advice: String,
+    pub fault: Fault,
 }
 
 impl PathFinding {
-    /// The part and its symptom, without figures.
-    #[must_use]
-    pub fn headline(&self) -> String {
-        format!("KV transfers {} are {}", self.scope, self.symptom)
+    /// Whether it is within the limits of all classes in use.
+    pub fn is_harmless(&self) -> bool {
+        self.fault.topic == Topic::Hint
     }
 
     /// Whether both findings describe one fault. Findings that name no engine may have unrelated causes, so they are the
     /// same only if they concern the same model, and if either both or neither lose transfers.
-    pub fn is_same_fault(&self, other: &Self) -> bool {
-        let is_wide = self.prefill.is_none() && self.decode.is_none();
-        self.scope == other.scope
-            && (!is_wide || self.is_lost == other.is_lost && self.example.model == other.example.model)
-    }
-
-    pub fn diagnosis(&self) -> Diagnosis {
-        let fault = NetworkFault::new(self.site.clone(), Sensor::Transfers, self.is_lost);
-        let found = Diagnosis::new(Topic::Paths, self.headline())
-            .with_evidence(&self.evidence)
-            .with_advice(&self.advice)
-            .in_network(NetworkFault { part: self.scope.clone(), ..fault })
-            .blaming(self.prefill.iter().chain(&self.decode));
-        if self.is_harmless { Diagnosis { topic: Topic::Hint, ..found } } else { found.with_alert("SeamPathGray") }
-    }
-}
-
-impl fmt::Display for PathFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.diagnosis().fmt(f)
+    pub fn is_same_fault(&self, Self { fault: other, .. }: &Self) -> bool {
+        let Fault { site, ends, is_lost, .. } = &self.fault;
+        let is_wide = matches!(site, Site::Fabric { .. });
+        *ends == other.ends && (!is_wide || *site == other.site && *is_lost == other.is_lost)
     }
 }
 
@@ -92,18 +65,21 @@ pub(crate) trait PathNames {
 
     fn nic_of(&self, end: End) -> Option<&str>;
 
-    /// Text to append to the advice for a fault between many engines. `end` belongs to one of those engines.
-    fn hint_on_racks(&self, end: End) -> &'static str;
+    /// Whether the operator could have named the rack of this end, and has not.
+    fn lacks_rack(&self, end: End) -> bool;
 
     /// The findings for all gray parts, ordered from single NICs to the whole fabric.
     fn findings(&self) -> Vec<PathFinding> {
         let mut findings = Vec::<PathFinding>::new();
         for (part, suspect) in self.paths().gray_parts() {
             let Some(new) = self.finding_of_part(part, suspect) else { continue };
-            let is_harmless = self.paths().is_harmless(part, suspect);
-            match findings.iter_mut().find(|known| known.is_same_fault(&new)) {
-                Some(known) => known.is_harmless &= is_harmless,
-                None => findings.push(PathFinding { is_harmless, ..new }),
+            let known = match findings.iter_mut().find(|known| known.is_same_fault(&new)) {
+                Some(known) => known,
+                None => findings.push_mut(new),
+            };
+            if !self.paths().is_harmless(part, suspect) {
+                known.fault.topic = Topic::Paths;
+                known.fault.alert = Some("SeamPathGray".to_owned());
             }
         }
         findings
@@ -141,9 +117,11 @@ pub(crate) trait PathNames {
                 let since = siblings.iter().map(|it| it.since).min()?;
                 let all = Suspect { confirmed_paths, since, ..suspect.clone() };
                 let mut finding = self.finding(Part::Engine(side, engine), &all, last)?;
-                finding.evidence = format!("{}: {suspect}", self.gray_ranks(side, engine)?);
-                if suspect.is_partial || matches!(part, Part::Nic(..)) {
-                    "check the NICs of those ranks".clone_into(&mut finding.advice);
+                finding.fault.figures = format!("{}: {suspect}", self.gray_ranks(side, engine)?);
+                if (suspect.is_partial || matches!(part, Part::Nic(..)))
+                    && let Symptom::LateTransfers { suspicion, .. } = &mut finding.fault.symptom
+                {
+                    *suspicion = Suspicion::NicsOfRanks;
                 }
                 Some(finding)
             }
@@ -159,60 +137,56 @@ pub(crate) trait PathNames {
         Some(format!("{ranks} {} of {}", numbers.join(", "), self.engine_name(id)?))
     }
 
-    /// Builds a finding. Returns `None` if the finding would name a rank that is down or silent.
+    /// Builds a finding that counts as harmless. Returns `None` if it would name a rank that is down or silent.
     fn finding(&self, part: Part, suspect: &Suspect, last: Path) -> Option<PathFinding> {
         let from = suspect.involved_end(part, Side::Prefill);
         let to = suspect.involved_end(part, Side::Decode);
-        let rack = |hash| self.rack_of([last.from, last.to].into_iter().find(|end| end.rack == Some(hash))?);
-        let is_lost = suspect.harm.is_losing;
-        let between = format!("check the network between them{}", if is_lost { ", and its MTU" } else { "" });
-        let (scope, mut advice) = match (from, to, part, suspect.common(|path| path.racks()).flatten()) {
-            (Some(from), Some(to), ..) => (format!("from {} to {}", self.name_of(from)?, self.name_of(to)?), between),
-            (Some(from), None, ..) => (format!("from {}", self.name_of(from)?), self.advice_on(from)),
-            (None, Some(to), ..) => (format!("to {}", self.name_of(to)?), self.advice_on(to)),
-            (.., Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => {
-                let one = rack(one)?;
-                let other = rack(other)?;
-                (format!("between racks {} and {}", one.min(other), one.max(other)), between)
+        let mut ends = Ends::default();
+        for (end, name) in [(from, &mut ends.from), (to, &mut ends.to)] {
+            if let Some(end) = end {
+                *name = Some(self.name_of(end)?);
             }
-            (.., Part::Uplink { rack: hash }, None) => {
-                (format!("into and out of rack {}", rack(hash)?), "check that rack's uplinks".to_owned())
-            }
-            _ => {
-                let hint = self.hint_on_racks(last.from);
-                ("between many engines".to_owned(), format!("check the switches and uplinks that they share{hint}"))
-            }
-        };
-        if suspect.example.reference == Reference::Compute && !is_lost && suspect.is_steady() {
-            "check that the engines' connector uses RDMA, and has not fallen back to TCP".clone_into(&mut advice);
         }
-        let symptom = match suspect.example.symptom {
-            Symptom::Slow | Symptom::Overdue if !suspect.is_intermittent || part.is_fabric() => "slow",
-            Symptom::Slow | Symptom::Overdue => "stalling",
-            Symptom::Hanging => "hanging",
-            Symptom::Failed => "failing",
-        };
         let [sender, receiver] = [from, to].map(|end| self.host_name(end?.engine));
-        let site = Site::between(sender.as_ref(), receiver.as_ref());
-        Some(PathFinding {
-            prefill: from.and_then(|end| self.engine_name(end.engine)),
-            decode: to.and_then(|end| self.engine_name(end.engine)),
-            site: site.unwrap_or_else(|| Site::Area { model: last.model, name: scope.clone() }),
-            scope,
-            since: suspect.since,
-            is_lost,
-            is_harmless: false,
-            example: last,
-            symptom,
-            evidence: suspect.to_string(),
-            advice,
-        })
+        let site = Site::between(sender.as_ref(), receiver.as_ref()).or_else(|| self.fabric(part, suspect, last))?;
+        let is_lost = suspect.harm.is_losing;
+        let suspicion = if suspect.example.reference == Reference::Compute && !is_lost && suspect.is_steady() {
+            Suspicion::TcpFallback
+        } else if let Some(end) = from.xor(to) {
+            let is_of_rank = end.has_siblings && end.rank.is_some();
+            Suspicion::Nic { is_of_rank, name: self.nic_of(end).map(str::to_owned) }
+        } else if matches!(&site, Site::Fabric { racks, .. } if racks.is_empty()) && self.lacks_rack(last.from) {
+            Suspicion::UnknownRacks
+        } else {
+            Suspicion::Network
+        };
+        let lateness = match suspect.example.symptom {
+            paths::Symptom::Hanging => Lateness::Hanging,
+            paths::Symptom::Failed => Lateness::Failing,
+            _ if suspect.is_intermittent && !part.is_fabric() => Lateness::Stalling,
+            paths::Symptom::Slow | paths::Symptom::Overdue => Lateness::Slow,
+        };
+        let [prefill, decode] = [from, to].map(|end| self.engine_name(end?.engine));
+        let fault = Fault::of_network(Sensor::Transfers, site, Symptom::LateTransfers { lateness, suspicion })
+            .blaming(prefill.iter().chain(&decode));
+        let fault = Fault { topic: Topic::Hint, ends, is_lost, figures: suspect.to_string(), ..fault };
+        Some(PathFinding { prefill, decode, since: suspect.since, example: last, fault })
     }
 
-    fn advice_on(&self, end: End) -> String {
-        let owner = if end.has_siblings && end.rank.is_some() { "rank" } else { "host" };
-        let nic = self.nic_of(end).map(|nic| format!(" ({nic})")).unwrap_or_default();
-        format!("check that {owner}'s NIC{nic} and the transport that its connector uses")
+    /// The site of a fault that spans several senders and receivers.
+    fn fabric(&self, part: Part, suspect: &Suspect, last: Path) -> Option<Site> {
+        let hashes = match (part, suspect.common(|path| path.racks()).flatten()) {
+            (Part::Uplink { .. } | Part::Racks(..), Some((one, other))) => vec![one, other],
+            (Part::Uplink { rack }, None) => vec![rack],
+            _ => Vec::new(),
+        };
+        let mut racks = Vec::new();
+        for hash in hashes {
+            let end = [last.from, last.to].into_iter().find(|end| end.rack == Some(hash))?;
+            racks.push(self.rack_of(end)?.to_owned());
+        }
+        racks.sort();
+        Some(Site::Fabric { model: last.model, racks })
     }
 }
 
@@ -223,31 +197,22 @@ impl Fleet {
         self.findings()
     }
 
-    /// The diagnoses that are not about a gray part: a gateway that is short of CPU time, and failed fetches from an
-    /// unknown sender.
-    pub(crate) fn path_notices(&self, gateway: &NodeName) -> Vec<Diagnosis> {
+    /// The faults that are not about a gray part: a gateway that is short of CPU time, and failed fetches from an unknown
+    /// sender.
+    pub(crate) fn path_notices(&self, gateway: &NodeName) -> Vec<Fault> {
         let mut all = Vec::new();
         if let Some(share) = self.paths.starved_share() {
             let percent = 100.0 * share;
-            let found = Diagnosis::new(Topic::Agent, format!("the gateway {gateway} is short of CPU time"))
-                .with_evidence(format!(
-                    "it was paused for {percent:.0} % of the time, so it blames no KV path for a delay"
-                ));
-            all.push(found.with_advice("raise its CPU limit, or move other work off its host"));
+            let figures = format!("it was paused for {percent:.0} % of the time, so it blames no KV path for a delay");
+            all.push(Fault::new(Topic::Agent, Site::Node(gateway.clone()), Symptom::ShortOfCpu).with_figures(figures));
         }
         let ids = BTreeSet::from_iter(self.paths.ranks_with_unattributed_failures().map(|rank| rank.engine));
         for engine in ids.into_iter().filter_map(|id| self.engines.by_id(id)) {
-            let name = &engine.contact.name;
             if !self.paths.has_losing_path_to(engine.model_key(), engine.id) {
-                let found =
-                    Diagnosis::new(Topic::Paths, format!("{name} fails to fetch KV caches from an unknown sender"))
-                        .with_evidence(
-                            "its counter of failed fetches rises, and no test has shown whose transfers those are",
-                        )
-                        .with_advice(
-                            "read its log for the failed fetches, and look for clients that bypass the gateways",
-                        );
-                all.push(found.blaming([name]));
+                let figures = "its counter of failed fetches rises, and no test has shown whose transfers those are";
+                all.push(
+                    Fault::of_engine(Topic::Paths, &engine.contact.name, Symptom::FailedFetches).with_figures(figures),
+                );
             }
         }
         all
@@ -296,7 +261,7 @@ impl PathNames for Fleet {
         if nic.is_empty() { None } else { Some(nic) }
     }
 
-    fn hint_on_racks(&self, end: End) -> &'static str {
-        if end.rack.is_none() { "; set engines.rack to have the racks named" } else { "" }
+    fn lacks_rack(&self, end: End) -> bool {
+        end.rack.is_none()
     }
 }

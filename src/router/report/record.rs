@@ -69,7 +69,6 @@ pub struct RequestRecord {
     /// The request's class.
     pub workload: WorkloadName,
     /// The requested model.
-    #[serde(default)]
     pub model: Option<String>,
     /// The estimated prompt tokens.
     pub tokens: u64,
@@ -77,19 +76,14 @@ pub struct RequestRecord {
     #[serde(default)]
     pub status: u16,
     /// The mode in which the request was served.
-    #[serde(default)]
     pub way: Option<ServingMode>,
     /// The reason why the request was not split.
-    #[serde(default)]
     pub why: Option<NotSplit>,
     /// The outcome; `None` while the request is in flight.
-    #[serde(default)]
     pub ended: Option<String>,
     /// The time from arrival to the first byte of the response, in milliseconds.
-    #[serde(default)]
     pub first_byte_ms: Option<f64>,
     /// The time from arrival to the last byte, in milliseconds.
-    #[serde(default)]
     pub total_ms: Option<f64>,
     /// The attempts, in order.
     #[serde(default)]
@@ -121,7 +115,6 @@ pub struct RequestRecord {
     #[serde(default)]
     pub timed_attempt: String,
     /// The KV connector of `timed_attempt`, if it was split.
-    #[serde(default)]
     pub connector: Option<Connector>,
     /// What was known to be faulty when the endpoints of `timed_attempt` were chosen.
     #[serde(default)]
@@ -204,7 +197,11 @@ impl RequestRecord {
     /// engine did not report its duration.
     pub fn has_transfer_in_prefill(&self) -> bool {
         let is_timed = self.stage_ms.first_step.or(self.stage_ms.decode).is_some();
-        !is_timed && self.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
+        !is_timed && self.prefill_awaits_transfer()
+    }
+
+    pub fn prefill_awaits_transfer(&self) -> bool {
+        self.connector.is_some_and(|it| it.protocol().prefill_awaits_transfer)
     }
 
     /// Whether the attempt with this name has streamed output to the client.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use seam_cores::policy::limits::Limits;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Site, Symptom, Topic};
 use seam_types::model::WorkloadName;
 
 use crate::fleet::Fleet;
@@ -22,19 +22,18 @@ impl Fleet {
 
     /// Returns a hint that lists the classes in use whose limits the gateway cannot verify, because a stall that is too
     /// short to measure could already exceed them.
-    pub fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Diagnosis> {
+    pub fn unseen_limits(&self, classes: &[(WorkloadName, Limits)]) -> Option<Fault> {
         let (model, resolution) = self.resolutions().into_iter().max_by_key(|(_, it)| it.least_stall_ms)?;
         let Resolution { usual_ms, least_stall_ms } = resolution;
         let is_finer =
             |limits: Limits| self.paths.is_in_use(limits) && limits.least_harmful_stall_ms() < least_stall_ms as f64;
-        let names = Vec::from_iter(classes.iter().filter(|(_, it)| is_finer(*it)).map(|(name, _)| name.as_str()));
+        let names = Vec::from_iter(classes.iter().filter(|(_, it)| is_finer(*it)).map(|(name, _)| name.to_string()));
         if names.is_empty() {
             return None;
         }
-        let line = format!("the limits of {} are finer than the gateway can measure", names.join(", "));
-        let evidence = format!(
+        let figures = format!(
             "a handover of {model} usually takes {usual_ms} ms, and stalls under {least_stall_ms} ms are within its noise"
         );
-        Some(Diagnosis::new(Topic::Hint, line).with_evidence(evidence))
+        Some(Fault::new(Topic::Hint, Site::Mesh, Symptom::LimitsTooFine { classes: names }).with_figures(figures))
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use seam_types::core::Mono;
-use seam_types::diagnosis::{Diagnosis, Topic};
+use seam_types::diagnosis::{Fault, Site, Symptom, Topic};
 use serde::{Deserialize, Serialize};
 
 use super::coverage::Coverage;
@@ -63,9 +63,9 @@ impl UnsplitRuns {
         self.0.retain(|_, run| now.ms_since(run.last_at) < Coverage::VALID_MINUTES * 60_000);
     }
 
-    /// A diagnosis for each model whose prompts are not being split. Nothing is reported while an operator has drained
+    /// A fault for each model whose prompts are not being split. Nothing is reported while an operator has drained
     /// all prefill engines.
-    pub(super) fn diagnoses(&self, now: Mono, engines: &Engines) -> impl Iterator<Item = Diagnosis> {
+    pub(super) fn faults(&self, now: Mono, engines: &Engines) -> impl Iterator<Item = Fault> {
         let should_split = |model: &str| {
             let mut prefills = engines.iter().filter(|it| it.is_listed() && it.role() == EngineRole::Prefill);
             prefills.any(|it| !it.status.draining && (it.status.models.is_empty() || it.has_model(Some(model))))
@@ -74,11 +74,8 @@ impl UnsplitRuns {
         let runs = recent.filter(move |(model, run)| run.prompts >= MIN_PROMPTS && should_split(model));
         runs.map(|(model, run)| {
             let why = run.failure.as_ref().unwrap_or(&run.reason);
-            Diagnosis::new(Topic::Capacity, format!("no prompt of {model} is split"))
-                .with_evidence(format!("the last {} long ones were served without a prefill leg: {why}", run.prompts))
-                .with_advice(
-                    "if no other finding explains this, check that --kv-connector names the engines' connector",
-                )
+            Fault::new(Topic::Capacity, Site::Model(model.clone()), Symptom::NotSplit)
+                .with_figures(format!("the last {} long ones were served without a prefill leg: {why}", run.prompts))
         })
     }
 }

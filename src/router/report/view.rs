@@ -167,15 +167,13 @@ impl Fleet {
         self.engines.unreported_hosts.len()
     }
 
-    /// The number of sessions and responses evicted for lack of space since startup.
-    pub fn forgotten_sessions(&self) -> u64 {
-        self.placement.affinity.dropped()
-    }
-
-    /// The number of cache blocks, sampled to track recently used tokens, that were forgotten for lack of space since
-    /// startup.
-    pub fn forgotten_blocks(&self) -> u64 {
-        self.protection.dropped
+    /// What was forgotten for lack of space since startup: sessions and responses, sampled cache blocks, records of
+    /// crashes and broken streams, models, and the entries of the output check and of the paths.
+    pub fn forgotten(&self) -> [u64; 6] {
+        let sessions = self.placement.affinity.dropped();
+        let crashes = self.health.poison.dropped() + self.health.broken_streams.dropped;
+        let models = self.engines.catalog.dropped();
+        [sessions, self.protection.dropped, crashes, models, self.checks.dropped, self.paths.dropped()]
     }
 
     /// The caches of each base model that has had prompts.
@@ -214,16 +212,6 @@ impl Fleet {
     pub fn reported_engines(&self) -> Vec<(NodeName, String)> {
         let reported = self.engines.iter().filter(|engine| engine.is_up() && engine.live_agent().is_some());
         reported.map(|engine| (engine.contact.name.clone(), engine.contact.url.clone())).collect()
-    }
-
-    /// The number of models evicted for lack of space since startup.
-    pub fn forgotten_models(&self) -> u64 {
-        self.engines.catalog.dropped()
-    }
-
-    /// The number of records of engine crashes and broken streams that were dropped for lack of space since startup.
-    pub fn forgotten_crashes(&self) -> u64 {
-        self.health.poison.dropped() + self.health.broken_streams.dropped
     }
 
     pub fn view(&self, now: Mono, engine: &Engine) -> EngineView {

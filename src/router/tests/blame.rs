@@ -31,7 +31,7 @@ fn requests_that_fail_everywhere_eject_nothing() {
         assert_eq!(serve(gateway.after(100), &ALL), ("502 engines_failed".to_owned(), 3));
         assert_eq!(gateway.conditions(), ["up"; 3]);
     }
-    assert_eq!(gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis), []);
+    assert_eq!(gateway.fleet().diagnoses(), []);
 }
 
 #[test]
@@ -97,13 +97,7 @@ fn an_engine_that_rejects_what_its_peers_serve_gets_less_than_its_share_and_is_r
         assert_eq!(gateway.serve(&demand, 10), "aggregated w0");
         let count = rejected(&mut gateway, &demand, 90, &["w0"]);
         assert!(count < 30, "{count} of 90 were rejected");
-        let notes = Vec::from_iter(
-            gateway
-                .fleet()
-                .diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis)
-                .iter()
-                .map(ToString::to_string),
-        );
+        let notes = Vec::from_iter(gateway.fleet().diagnoses().iter().map(ToString::to_string));
         assert!(notes.len() == 1 && notes[0].starts_with("w0 fails requests (it has failed 9"), "{notes:?}");
         assert_eq!(gateway.conditions(), ["up"; 3], "a 4xx ejects nothing");
     }

@@ -80,7 +80,7 @@ fn a_session_is_free_when_its_response_ends_without_waiting_for_a_poll() {
     assert!(
         gateway.end(waiting).attempts[0]
             .decode_why
-            .ends_with("after 70 ms in the gateway's queue, because its engines were full")
+            .ends_with("after a wait in the gateway's queue, because its engines were full")
     );
 }
 

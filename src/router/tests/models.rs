@@ -147,7 +147,7 @@ fn a_model_is_down_and_names_its_pod_for_as_long_as_that_crashes() {
         gateway.send(input);
     }
     assert_eq!(is_small_up(gateway.at(3_600_000)), Some(false));
-    let findings = gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis);
+    let findings = gateway.fleet().diagnoses();
     let text = findings[0].to_string();
     assert!(text.contains("the model small has no engine that can serve it (not ready: w1)"), "{text}");
     gateway.send(Input::UnreadyPods([].into()));

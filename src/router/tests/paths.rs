@@ -294,7 +294,7 @@ impl Lab {
     }
 
     fn findings(&self) -> Vec<String> {
-        self.gateway.fleet().path_findings().iter().map(PathFinding::headline).collect()
+        self.gateway.fleet().path_findings().iter().map(|it| it.fault.line()).collect()
     }
 
     fn tested(&self) -> Vec<&str> {

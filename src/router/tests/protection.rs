@@ -95,7 +95,7 @@ fn a_cold_prompt_waits_until_what_it_evicts_is_old() {
     assert_eq!(gateway.after(250).hand_off(), [cold]);
     let why = gateway.end(cold).attempts.remove(0).decode_why;
     assert!(
-        why.ends_with("500 ms in the gateway's queue, so that prompts that are about to return stay cached"),
+        why.ends_with("after a wait in the gateway's queue, so that prompts that are about to return stay cached"),
         "{why}"
     );
     gateway.end(b);

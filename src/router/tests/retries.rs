@@ -152,7 +152,7 @@ fn a_retry_returns_to_an_engine_that_has_restarted_during_its_attempt_on_another
 }
 
 fn key_findings(gateway: &Gateway) -> Vec<String> {
-    let all = gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis);
+    let all = gateway.fleet().diagnoses();
     all.iter().filter(|it| it.advice.contains("engine.token_file")).map(|it| it.line.clone()).collect()
 }
 

@@ -62,7 +62,7 @@ fn an_sglang_pair_gets_every_request_except_those_that_would_crash_it() {
 fn a_fleet_that_splits_no_prompt_is_a_finding_until_it_splits_one() {
     let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]);
     let finding = |gateway: &Gateway| {
-        let all = gateway.fleet().diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis);
+        let all = gateway.fleet().diagnoses();
         all.into_iter().find(|it| it.line == "no prompt of m is split").map(|it| it.evidence)
     };
     let request = gateway.begin(&long('a'), "prefill p0");

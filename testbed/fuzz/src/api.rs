@@ -1,6 +1,6 @@
 //! Fuzzes HTTP API bodies, and members' reports to the console.
 
-use seam_findings::{Book, Heard, OrderLine, OrderRequest, Overview, Report, Taken};
+use seam_findings::{Book, OrderLine, OrderRequest, Overview, Report, Taken};
 use seam_io::transport::mock::Faults;
 use seam_types::api::{CapacityReport, RouteRequest, SampleReport, TransferRequest};
 use seam_types::core::{Mono, Now};
@@ -41,7 +41,7 @@ fn overview(report: Report) {
     let member = |node: &str| {
         let roles = ["prefill", "decode"];
         let line = serde_json::json!({"node": node, "generation": 1, "state": "alive", "mesh_addr": "", "roles": roles, "draining": false});
-        (serde_json::from_value(line).expect("a member"), Heard::Report(Box::new(report.clone())))
+        (serde_json::from_value(line).expect("a member"), Some(report.clone()))
     };
     let by = ("d0".parse().expect("a name"), 1_800_000_000_000);
     let members = ["d0", "d1"].map(member).into();

@@ -158,7 +158,7 @@ impl Seam {
         for finding in fleet.path_findings() {
             let named = (finding.prefill.as_ref().map(engine_number), finding.decode.as_ref().map(engine_number));
             if self.called_gray.insert(named, world.now).is_none() {
-                self.trace(world.now, || format!("g{gateway} finds: {finding}"));
+                self.trace(world.now, || format!("g{gateway} finds: {}", finding.fault));
             }
         }
         if let Some(mesh) = &mut self.mesh

@@ -86,8 +86,8 @@ fn the_best_clue_chooses_the_ports_and_a_fallback_is_named() {
     ] {
         let (basis, ports) =
             choose(&Clues { configured: &list(configured), carrier, nics, rails: &[], interfaces: &list(interfaces) });
-        let found = HostView { node: &name("d0"), basis, ports: &ports, carrier, nics, socket_error: None }.diagnosis();
-        assert_eq!((basis, &*ports.join(" "), &*found.unwrap_or_default().line), expected);
+        let found = HostView { node: &name("d0"), basis, ports: &ports, carrier, nics, socket_error: None }.finding();
+        assert_eq!((basis, &*ports.join(" "), &*found.map(|it| it.line()).unwrap_or_default()), expected);
     }
 }
 

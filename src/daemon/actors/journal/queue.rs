@@ -18,7 +18,7 @@ use super::epoch::{Epoch, first_epoch};
 use super::lost::Lost;
 
 /// The `queue` label of `seam_queue_dropped_total` for dropped steps.
-pub(super) const JOURNAL_QUEUE: &str = "journal";
+pub(crate) const JOURNAL_QUEUE: &str = "journal";
 /// The `queue` label for dropped decision records.
 pub(super) const RECORDS_QUEUE: &str = "records";
 

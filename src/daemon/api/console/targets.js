@@ -11,12 +11,15 @@ const CAUSES = {
   failure: "a failure",
 };
 
-/** The share is rounded down, so that a miss never reads as 100 %. */
-function metTag({ requests, misses }, share) {
+/** The share is rounded down, so that a miss never reads as 100 %. Unjudged requests make it a range. */
+function metTag({ requests, misses, unjudged }, share) {
   if (!requests) return null;
-  const met = requests - Object.values(misses).reduce((sum, count) => sum + count, 0);
-  const look = met / requests < share ? "warning" : "well";
-  return [make("span", { className: `tag ${look}` }, `${Math.floor((1000 * met) / requests) / 10} %`), ` of ${requests}`];
+  const most = requests - Object.values(misses).reduce((sum, count) => sum + count, 0);
+  const least = most - unjudged;
+  const percent = (met) => Math.floor((1000 * met) / requests) / 10;
+  const look = most / requests < share ? "warning" : least / requests < share ? "notice" : "well";
+  const text = unjudged ? `${percent(least)} to ${percent(most)} %` : `${percent(most)} %`;
+  return [make("span", { className: `tag ${look}` }, text), ` of ${requests}`];
 }
 
 function attainmentRow({ class: name, goal, minute, hour }) {

@@ -149,24 +149,7 @@ impl Finding {
     /// What is wrong, as a sentence without its full stop.
     #[must_use]
     pub fn headline(&self) -> String {
-        let ranks: Vec<_> = self.ranks.iter().map(u32::to_string).collect();
-        let name = match ranks.len() {
-            0 => self.engine.to_string(),
-            1 => format!("{} rank {}", self.engine, ranks.concat()),
-            _ => format!("{} (ranks {})", self.engine, ranks.join(", ")),
-        };
-        let what = match (self.part, &self.decode) {
-            (Part::Model, _) => format!("every endpoint of the model {} gives wrong output", self.model),
-            (_, Some(decode)) => format!("KV transfers from {name} to {decode} give wrong output"),
-            (Part::Sending, _) => format!("KV transfers from {name} give wrong output"),
-            (Part::Receiving, _) => format!("KV transfers to {name} give wrong output"),
-            (Part::Engine | Part::Pair, _) => format!("{name} gives wrong output"),
-        };
-        match self.prompt {
-            PromptKind::Short => what,
-            PromptKind::Cached => format!("{what} for cached prompts"),
-            PromptKind::Long => format!("{what} for long prompts"),
-        }
+        self.fault().line()
     }
 
     /// Describes what the gateway does about the finding.

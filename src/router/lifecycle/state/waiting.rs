@@ -165,15 +165,14 @@ impl RequestState {
         step
     }
 
-    /// Adds the wait that has just ended to the record of the attempt.
+    /// Adds the reason for the wait that has just ended to the record of the attempt. The stages give its length.
     fn explain_wait(&mut self, now: Mono) {
         let Some(reason) = self.place.waited_for.take() else { return };
-        let ms = now.ms_since(self.place.queued_at);
-        if ms > 0
+        if now.ms_since(self.place.queued_at) > 0
             && let Some(attempt) = self.trail.attempts.last_mut()
         {
             let why = if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
-            why.push_str(&format!("; after {ms} ms in the gateway's queue, {}", reason.explanation()));
+            why.push_str(&format!("; after a wait in the gateway's queue, {}", reason.explanation()));
         }
     }
 

@@ -3,12 +3,7 @@
 use super::*;
 
 fn lines(lab: &mut Lab) -> Vec<String> {
-    lab.gateway()
-        .fleet()
-        .diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis)
-        .into_iter()
-        .map(|it| it.line)
-        .collect()
+    lab.gateway().fleet().diagnoses().into_iter().map(|it| it.line).collect()
 }
 
 #[test]

@@ -45,14 +45,14 @@ fn a_class_whose_limit_is_within_the_noise_gets_one_note() {
     let unused = Limits { transfer_sla_ms: 1.0, ..Limits::LOOSEST };
     let classes = [("voice", Class::FIRST.default_limits()), ("batch", BATCH.default_limits()), ("unused", unused)];
     let note = fleet.unseen_limits(&classes.map(|(name, limits)| (name.parse().unwrap(), limits))).unwrap();
-    assert_eq!(note.line, "the limits of voice are finer than the gateway can measure");
+    assert_eq!(note.line(), "the limits of voice are finer than the gateway can measure");
 }
 
 #[test]
 fn a_slow_host_alerts_only_once_a_class_in_use_cannot_tolerate_it() {
     let alerts = |lab: &Lab| {
         let fleet = lab.gateway.fleet();
-        let has_alert = fleet.path_findings()[0].diagnosis().alert.is_some();
+        let has_alert = fleet.path_findings()[0].fault.alert.is_some();
         (has_alert, fleet.pair_views().iter().any(|it| it.health.state.is_degraded()))
     };
     let mut lab = Lab::warm(by_cost());

@@ -193,6 +193,6 @@ impl Cluster {
     }
 
     pub(super) fn finding(&self) -> String {
-        self.lab.gateway.fleet().path_findings().first().map(PathFinding::to_string).unwrap_or_default()
+        self.lab.gateway.fleet().path_findings().first().map(|it| it.fault.to_string()).unwrap_or_default()
     }
 }

@@ -24,7 +24,7 @@ fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
     let mut lab = Lab::warm(by_cost());
     lab.break_pairs("p0>d0", SLOW_MS);
     assert_eq!(
-        lab.gateway.fleet().path_findings()[0].to_string(),
+        lab.gateway.fleet().path_findings()[0].fault.to_string(),
         "KV transfers from p0 to d0 are slow (2048 tokens took 1000 ms, against 100 ms before): check the network \
          between them"
     );
@@ -116,7 +116,7 @@ fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_co
         lab.set(part, ms);
         (0..4).for_each(|_| [("p1", "d1"), ("p0", "d0")].into_iter().for_each(|pair| lab.transfer_over(pair)));
         lab.run(10_000);
-        let found = lab.gateway.fleet().path_findings().first().map(PathFinding::to_string);
+        let found = lab.gateway.fleet().path_findings().first().map(|it| it.fault.to_string());
         assert_eq!(
             found.as_ref().map(|it| it.contains(expected.unwrap())),
             expected.map(|_| true),

@@ -19,8 +19,8 @@ fn sharded(good_workers: u64, poll_ms: u64) -> Cluster {
 }
 
 fn notices(cluster: &Cluster) -> Vec<String> {
-    let all = cluster.lab.gateway.fleet().diagnoses(&name("g"), &[], |_| None, PathFinding::diagnosis);
-    all.into_iter().filter(|it| it.topic == Topic::Paths).map(|it| it.line).collect()
+    let all = cluster.lab.gateway.fleet().diagnoses();
+    all.into_iter().filter(|it| it.fault.topic == Topic::Paths).map(|it| it.line).collect()
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::*;
 
 impl Lab {
     fn notes(&self) -> Vec<String> {
-        let all = self.gateway.fleet().diagnoses(&"g0".parse().unwrap(), &[], |_| None, PathFinding::diagnosis);
+        let all = self.gateway.fleet().diagnoses();
         all.into_iter().map(|it| it.line).filter(|line| line.contains("d0") || line.contains("p0")).collect()
     }
 

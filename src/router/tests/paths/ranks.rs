@@ -81,7 +81,7 @@ fn a_slow_fabric_does_not_hide_a_pair_whose_requests_fail() {
         lab.gateway.send(Input::FirstByte(request));
         lab.gateway.send(Input::End(request));
     }
-    let all = lab.gateway.fleet().diagnoses(&name("g"), &[], |_| None, PathFinding::diagnosis);
+    let all = lab.gateway.fleet().diagnoses();
     let lines = Vec::from_iter(all.iter().map(|it| it.line.as_str()));
     assert_eq!(lines, ["split requests from p0 to d0 fail", "KV transfers between many engines are slow"]);
 }
@@ -94,7 +94,7 @@ fn many_slow_pairs_do_not_hide_one_that_fails() {
         pair => slow_if(pair == ("p0", "d0") || pair == ("p1", "d1")),
     });
     let findings = cluster.lab.gateway.fleet().path_findings();
-    assert_eq!(BTreeSet::from_iter(findings.iter().map(|it| it.is_lost)), [false, true].into(), "{findings:?}");
+    assert_eq!(BTreeSet::from_iter(findings.iter().map(|it| it.fault.is_lost)), [false, true].into(), "{findings:?}");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
         cluster.lab.gateway.send(Input::Paused(Duration::from_millis(SLOW_MS)));
         assert_eq!((cluster.run(1, HEALTHY), cluster.lab.is_all_clear()), (vec![String::new()], true));
     }
-    let line = |cluster: &Cluster| cluster.lab.gateway.fleet().path_notices(&name("g")).pop().map(|it| it.line);
+    let line = |cluster: &Cluster| cluster.lab.gateway.fleet().path_notices(&name("g")).pop().map(|it| it.line());
     assert_eq!(line(&cluster).unwrap(), "the gateway g is short of CPU time");
     cluster.run(10, HEALTHY);
     assert_eq!(line(&cluster), None);

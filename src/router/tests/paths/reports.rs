@@ -36,7 +36,7 @@ fn a_finding_claims_only_the_avoidance_that_the_policy_gives() {
         let mut lab = Lab::warm(by_cost());
         assert_eq!(lab.gateway.fleet().ignored_faults(&name("g0"), &ignoring), None);
         lab.break_pairs(part, SLOW_MS);
-        assert!(lab.gateway.fleet().path_findings()[0].diagnosis().line.ends_with("are slow"), "{part}");
+        assert!(lab.gateway.fleet().path_findings()[0].fault.line().ends_with("are slow"), "{part}");
         assert_eq!(effect(&lab, &avoiding), "avoided by tight; within the limits of loose");
         assert!(effect(&lab, &ignoring).contains("every class still uses"), "{part}");
         let notices = [avoiding, ignoring].map(|rules| lab.gateway.fleet().ignored_faults(&name("g0"), &rules));

@@ -1,4 +1,4 @@
-//! A fault of the network as a value, so that what several sensors and members see of it can be merged.
+//! Where a fault lies.
 
 use std::fmt;
 
@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::NodeName;
 
-/// Where a fault of the network lies. The wider sites come first. An engine without an agent counts as a host.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// The sites in the network come first, and the wider before the narrower. There, an engine without an agent counts as
+/// a host.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Site {
     /// The paths between most hosts.
@@ -20,11 +21,19 @@ pub enum Site {
         from: NodeName,
         to: NodeName,
     },
-    /// A part of a model's fabric whose hosts are not listed, such as a rack's uplink.
-    Area {
+    /// A part of a model's fabric: one rack's uplink, the paths between two racks, or else all of it.
+    Fabric {
         model: u64,
-        name: String,
+        racks: Vec<String>,
     },
+    /// An engine or a member itself.
+    Node(NodeName),
+    Model(String),
+    Class(String),
+    Rail(String),
+    /// No place in particular.
+    #[default]
+    Mesh,
 }
 
 impl Site {
@@ -52,14 +61,14 @@ impl Site {
 
     pub fn hosts(&self) -> Vec<&NodeName> {
         match self {
-            Self::Most | Self::Area { .. } => Vec::new(),
-            Self::Host(host) | Self::To(host) | Self::From(host) => vec![host],
+            Self::Host(host) | Self::To(host) | Self::From(host) | Self::Node(host) => vec![host],
             Self::Pair { from, to } => vec![from, to],
+            _ => Vec::new(),
         }
     }
 }
 
-/// A phrase that follows "the network".
+/// A phrase that follows "the network", or else the name.
 impl fmt::Display for Site {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -68,49 +77,23 @@ impl fmt::Display for Site {
             Self::To(host) => write!(f, "to {host}"),
             Self::From(host) => write!(f, "from {host}"),
             Self::Pair { from, to } => write!(f, "from {from} to {to}"),
-            Self::Area { name, .. } => f.write_str(name),
+            Self::Fabric { racks, .. } => match &racks[..] {
+                [rack] => write!(f, "into and out of rack {rack}"),
+                [one, other] => write!(f, "between racks {one} and {other}"),
+                _ => f.write_str("between many engines"),
+            },
+            Self::Node(node) => node.fmt(f),
+            Self::Model(name) | Self::Class(name) | Self::Rail(name) => name.fmt(f),
+            Self::Mesh => f.write_str("the mesh"),
         }
     }
 }
 
-/// What has seen a fault. Those that say most about its cause come first.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Sensor {
-    /// The state and the counters of a NIC.
-    Nic,
-    /// Probes of the engines' KV network. `symptom` is a phrase such as "drops all packets".
-    KvProbes { symptom: String },
-    /// The health of the paths between agents.
-    Paths,
-    /// The engines' KV transfers, as a gateway has timed them.
-    Transfers,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NetworkFault {
-    pub site: Site,
-    /// The engine, rank or port at the site that has the fault, if the sensor can tell.
-    pub part: String,
-    pub sensor: Sensor,
-    /// Transfers hang or fail. Otherwise they are only late.
-    pub is_lost: bool,
-}
-
-impl NetworkFault {
-    pub fn new(site: Site, sensor: Sensor, is_lost: bool) -> Self {
-        Self { site, part: String::new(), sensor, is_lost }
-    }
-
-    /// Whether `other` is a part or an effect of this fault. Delays do not explain lost transfers, unless they come
-    /// from a faulty NIC.
-    pub fn explains(&self, other: &Self) -> bool {
-        self.site.contains(&other.site) && (self.is_lost || !other.is_lost || self.sensor == Sensor::Nic)
-    }
-
-    pub fn has_same_sensor(&self, other: &Self) -> bool {
-        std::mem::discriminant(&self.sensor) == std::mem::discriminant(&other.sensor)
-    }
+/// The sending and the receiving engine, rank or port. `None` stands for any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ends {
+    pub from: Option<String>,
+    pub to: Option<String>,
 }
 
 #[cfg(test)]
@@ -121,7 +104,7 @@ mod tests {
     fn a_site_contains_only_the_paths_that_it_is_known_to_have() {
         let [p0, d0, d1] = ["p0", "d0", "d1"].map(|name| name.parse::<NodeName>().unwrap());
         let pair = Site::Pair { from: p0.clone(), to: d1.clone() };
-        let rack = Site::Area { model: 1, name: "into and out of rack a".to_owned() };
+        let rack = Site::Fabric { model: 1, racks: vec!["a".to_owned()] };
         for (wide, narrow, expected) in [
             (Site::To(d1.clone()), &pair, true),
             (Site::From(p0.clone()), &pair, true),
