@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Kind, Options, Role, expected_text};
 use crate::mesh::{Host, chat, plain, route, text, with};
+use crate::repair::seamctl;
 use crate::scripted::{Scripted, json};
 use crate::support::common::until;
 use crate::support::http::{Reply, post};
@@ -142,7 +143,7 @@ async fn a_class_whose_clients_do_not_stream_is_judged_or_said_to_be_unjudged() 
     gateway.shows(r#"seam_gateway_targets_total{workload="loose",target="ttft",result="met"} 1"#).await;
     gateway.shows(r#"seam_gateway_targets_total{workload="chat",target="ttft",result="unjudged"} 1"#).await;
     until("the status names the unjudged request", async || {
-        let text = gateway.seamctl("status --all").await.1;
+        let text = seamctl(&gateway, "status --all").await;
         text.starts_with("1 of 1 request of chat in the last minute could not be judged")
             && text.contains("0 to 100 % of 1")
     })
