@@ -158,9 +158,14 @@ impl Attainment {
         classes.into_values().collect()
     }
 
+    /// Whether the class is missing its targets now, and not by chance.
+    pub(crate) fn is_missing(&self) -> bool {
+        self.has_recent_miss && self.minute.is_clearly_below(self.goal.map(|goal| goal.share))
+    }
+
     pub(crate) fn diagnosis(&self) -> Option<Diagnosis> {
         let share = self.goal.map(|goal| goal.share);
-        if self.has_recent_miss && self.minute.is_clearly_below(share) {
+        if self.is_missing() {
             self.minute.diagnosis(&self.class, share.is_some(), " in the last minute")
         } else if share.is_some() && self.minute.is_below(share) && self.hour.is_clearly_below(share) {
             self.hour.diagnosis(&self.class, true, " in the last hour")

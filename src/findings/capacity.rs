@@ -19,14 +19,28 @@ pub struct Capacity {
 
 impl Capacity {
     /// Each gateway reports the use of the whole fleet. Of several reports, this keeps the most cautious one.
-    pub(crate) fn merge(all: impl IntoIterator<Item = ModelUse>) -> Vec<Self> {
+    /// `are_targets_missed` disproves any estimate that more traffic would fit.
+    pub(crate) fn merge(all: impl IntoIterator<Item = ModelUse>, are_targets_missed: bool) -> Vec<Self> {
         let mut models = BTreeMap::<String, Vec<RoleUse>>::new();
         for ModelUse { model, roles } in all {
             if models.get(&model).is_none_or(|known| growth(&roles) < growth(known)) {
                 models.insert(model, roles);
             }
         }
-        models.into_iter().map(|(model, roles)| Self { line: line(&model, &roles), model, roles }).collect()
+        models.into_iter().map(|(model, roles)| Self::new(model, roles, are_targets_missed)).collect()
+    }
+
+    fn new(model: String, mut roles: Vec<RoleUse>, are_targets_missed: bool) -> Self {
+        let factor = growth(&roles);
+        let outlook = if are_targets_missed && factor.is_finite() && factor >= 1.0 {
+            for role in &mut roles {
+                role.growth = None;
+            }
+            "The strict load alone does not explain the misses; remove their cause before you add traffic.".to_owned()
+        } else {
+            outlook(&roles)
+        };
+        Self { line: format!("{model}: {}. {outlook}", uses(&roles)), model, roles }
     }
 }
 
@@ -34,13 +48,13 @@ fn growth(roles: &[RoleUse]) -> f64 {
     roles.iter().filter_map(|it| it.growth).fold(f64::INFINITY, f64::min)
 }
 
-fn line(model: &str, roles: &[RoleUse]) -> String {
+fn uses(roles: &[RoleUse]) -> String {
     let uses = Vec::from_iter(
         roles
             .iter()
             .map(|it| format!("{} {:.0} % busy ({:.0} % strict)", name(it.role), 100.0 * it.busy, 100.0 * it.strict)),
     );
-    format!("{model}: {}. {}", uses.join(", "), outlook(roles))
+    uses.join(", ")
 }
 
 fn outlook(roles: &[RoleUse]) -> String {
@@ -87,13 +101,22 @@ mod tests {
             (Some(31.0), None, "Over 10 times the strict traffic would fit."),
             (None, None, "For more throughput, add prefill engines."),
         ] {
-            assert_eq!(Capacity::merge([model(prefill, decode)])[0].line, format!("{busy}{outlook}"));
+            assert_eq!(Capacity::merge([model(prefill, decode)], false)[0].line, format!("{busy}{outlook}"));
         }
     }
 
     #[test]
+    fn no_more_traffic_is_said_to_fit_while_targets_are_missed() {
+        let spare = Capacity::merge([model(Some(6.0), Some(9.0))], true).remove(0);
+        assert!(spare.line.ends_with("remove their cause before you add traffic."), "{}", spare.line);
+        assert_eq!(Vec::from_iter(spare.roles.iter().map(|it| it.growth)), [None, None]);
+        let short = Capacity::merge([model(Some(0.8), Some(9.0))], true).remove(0);
+        assert!(short.line.ends_with("add prefill engines, or use faster ones."), "{}", short.line);
+    }
+
+    #[test]
     fn several_gateways_give_one_line() {
-        let all = Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)]);
+        let all = Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)], false);
         assert_eq!(Vec::from_iter(all.iter().map(|it| it.roles[0].growth)), [Some(2.0)]);
     }
 }

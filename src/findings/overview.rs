@@ -150,7 +150,8 @@ impl Overview {
         let coverage = Vec::from_iter(reports.values().filter_map(|report| report.coverage.as_ref()));
         mesh.is_watching = !coverage.is_empty() && coverage.iter().all(|it| it.is_watching);
         mesh.attainment = Attainment::merge(reports.values().flat_map(|report| report.attainment.clone()));
-        mesh.capacity = Capacity::merge(reports.values().flat_map(|report| report.model_uses.clone()));
+        let model_uses = reports.values().flat_map(|report| report.model_uses.clone());
+        mesh.capacity = Capacity::merge(model_uses, mesh.attainment.iter().any(Attainment::is_missing));
         mesh.findings = Findings::of(&mesh, &reports, &drained);
         // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
         // would also report these engines as down.

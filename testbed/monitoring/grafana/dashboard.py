@@ -8,6 +8,12 @@ Grafana shows when it has no data. Uses only the standard library.
 import json
 
 
+def met(window: str) -> str:
+    """The share of requests that are known to have met a target. One that could not be judged does not count as met."""
+    known = f'sum by (workload, target) (rate(seam_gateway_targets_total{{result="met"}}[{window}]))'
+    return f"{known} / (sum by (workload, target) (rate(seam_gateway_targets_total[{window}])) > 0)"
+
+
 def news(by, counter):
     """Returns a query for a counter's increase over one minute. A series appears at its first increment, and
     `increase` ignores that first value, so a series that was absent in the previous minute counts in full."""
@@ -39,11 +45,11 @@ ROWS = [
     ]),
     ("Do the classes meet their targets?", [
         ("timeseries", "Share that met each target, in five minutes",
-         [("1 - seam:targets_missed:ratio5m", "{{workload}} {{target}}"),
+         [(met("5m"), "{{workload}} {{target}}"),
           ("max by (workload) (seam_gateway_target_share)", "{{workload}} should")],
          {"unit": "percentunit", "max": 1, "none": "no class has a target"}),
         ("timeseries", "Share that met each target, in an hour",
-         [("1 - seam:targets_missed:ratio1h", "{{workload}} {{target}}"),
+         [(met("1h"), "{{workload}} {{target}}"),
           ("max by (workload) (seam_gateway_target_share)", "{{workload}} should")],
          {"unit": "percentunit", "max": 1, "none": "no class has a target"}),
         ("timeseries", "Misses by cause, per minute",
