@@ -40,11 +40,18 @@ pub struct Tally {
     /// The requests that may have met their targets or not. They count in `requests`, so that misses which are easy to
     /// prove do not bias the share.
     pub unjudged: u64,
+    /// The streams among `requests`, and their misses. All streams can be judged, so they are an unbiased sample.
+    pub streams: u64,
+    pub missed_streams: u64,
 }
 
 impl Tally {
     pub fn count(&mut self, judgement: Judgement) {
         self.requests += 1;
+        if !judgement.is_unstreamed {
+            self.streams += 1;
+            self.missed_streams += u64::from(judgement.cause.is_some());
+        }
         if let Some(cause) = judgement.cause {
             *self.misses.entry(cause).or_default() += 1;
         } else if judgement.is_incomplete {
@@ -55,6 +62,8 @@ impl Tally {
     pub fn add(&mut self, other: &Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.unjudged = self.unjudged.saturating_add(other.unjudged);
+        self.streams = self.streams.saturating_add(other.streams);
+        self.missed_streams = self.missed_streams.saturating_add(other.missed_streams);
         for (cause, count) in &other.misses {
             let sum = self.misses.entry(*cause).or_default();
             *sum = sum.saturating_add(*count);
@@ -80,19 +89,22 @@ impl Tally {
         self.misses.iter().map(|(cause, count)| (*cause, *count)).max_by_key(|(_, count)| *count)
     }
 
-    /// The number of requests that may miss, if `share` should meet the targets. `None` stands for a class without any.
-    fn allowed(&self, share: Option<f64>) -> f64 {
-        share.map_or(ALLOWANCE_WITHOUT_TARGET, |share| 1.0 - share) * self.requests as f64
+    /// The misses and their allowance, among all requests and among the streams alone.
+    fn samples(&self, share: Option<f64>) -> [(f64, f64); 2] {
+        [
+            (self.missed() as f64, allowed(self.requests, share)),
+            (self.missed_streams as f64, allowed(self.streams, share)),
+        ]
     }
 
     pub fn is_below(&self, share: Option<f64>) -> bool {
-        self.missed() as f64 > self.allowed(share) + 1e-6
+        self.samples(share).into_iter().any(|(missed, allowed)| missed > allowed + 1e-6)
     }
 
     /// Whether the misses exceed their allowance by more than chance explains, which is three standard deviations.
     pub fn is_clearly_below(&self, share: Option<f64>) -> bool {
-        let allowed = self.allowed(share);
-        self.missed() as f64 > allowed + 3.0 * libm::sqrt(allowed) + SPARE_MISSES
+        let mut samples = self.samples(share).into_iter();
+        samples.any(|(missed, allowed)| missed > allowed + 3.0 * libm::sqrt(allowed) + SPARE_MISSES)
     }
 
     /// The finding about these requests of `class`. `when` names their interval.
@@ -111,9 +123,17 @@ impl Tally {
                 evidence += &format!(", and {} in {count}", other.words());
             }
         }
+        if (1..self.requests).contains(&self.streams) {
+            evidence += &format!("; {} of {} missed", self.missed_streams, counted(self.streams, "stream"));
+        }
         let found = Fault::note(Topic::Targets, line, advice(cause)).with_figures(evidence);
         Some(if has_targets { found.with_alert("SeamTargetMissed") } else { found }.into())
     }
+}
+
+/// The number of requests that may miss, if `share` should meet the targets. `None` stands for a class without any.
+fn allowed(requests: u64, share: Option<f64>) -> f64 {
+    share.map_or(ALLOWANCE_WITHOUT_TARGET, |share| 1.0 - share) * requests as f64
 }
 
 fn advice(cause: MissCause) -> &'static str {
@@ -158,14 +178,9 @@ impl Attainment {
         classes.into_values().collect()
     }
 
-    /// Whether the class is missing its targets now, and not by chance.
-    pub(crate) fn is_missing(&self) -> bool {
-        self.has_recent_miss && self.minute.is_clearly_below(self.goal.map(|goal| goal.share))
-    }
-
     pub(crate) fn diagnosis(&self) -> Option<Diagnosis> {
         let share = self.goal.map(|goal| goal.share);
-        if self.is_missing() {
+        if self.has_recent_miss && self.minute.is_clearly_below(share) {
             self.minute.diagnosis(&self.class, share.is_some(), " in the last minute")
         } else if share.is_some() && self.minute.is_below(share) && self.hour.is_clearly_below(share) {
             self.hour.diagnosis(&self.class, true, " in the last hour")
@@ -181,7 +196,7 @@ impl Attainment {
             return None;
         }
         let at_most_missed = self.minute.missed().saturating_add(unjudged);
-        let is_met = at_most_missed as f64 <= self.minute.allowed(Some(self.goal?.share));
+        let is_met = at_most_missed as f64 <= allowed(requests, Some(self.goal?.share));
         let requests = counted(requests, "request");
         let line = format!("{unjudged} of {requests} of {} in the last minute could not be judged", self.class);
         let advice = "have the clients stream, or give those that do not a class without targets";
@@ -280,17 +295,22 @@ mod tests {
             count(&mut all, 0, met, None);
             count(&mut all, 0, missed, Some(MissCause::Failure));
             for _ in 0..unjudged {
-                all.count(0, &"chat".parse().unwrap(), Judgement { is_incomplete: true, ..Judgement::default() });
+                all.count(
+                    0,
+                    &"chat".parse().unwrap(),
+                    Judgement { is_incomplete: true, is_unstreamed: true, ..Judgement::default() },
+                );
             }
             at(&all, 1, GOAL)
         };
-        let unknown = with(0, 5, 995);
-        assert_eq!((unknown.minute.percent().unwrap(), unknown.diagnosis()), ("0 to 99.5 %".to_owned(), None));
+        let unknown = with(5, 0, 995);
+        assert_eq!((unknown.minute.percent().unwrap(), unknown.diagnosis()), ("0.5 to 100 %".to_owned(), None));
         let doubt = unknown.doubt().unwrap();
         assert_eq!(doubt.line, "995 of 1000 requests of chat in the last minute could not be judged");
         assert_eq!(doubt.fault.topic, Topic::Unmeasured);
         assert_eq!(with(995, 0, 5).doubt().unwrap().fault.topic, Topic::Hint);
         assert_eq!(with(10, 0, 0).doubt(), None);
+        assert!(with(92, 8, 900).diagnosis().unwrap().evidence.ends_with("; 8 of 100 streams missed"));
         assert!(with(0, 500, 500).diagnosis().unwrap().line.contains("in 500 of 1000 requests"));
     }
 

@@ -19,7 +19,7 @@ pub struct Capacity {
 
 impl Capacity {
     /// Each gateway reports the use of the whole fleet. Of several reports, this keeps the most cautious one.
-    /// `are_targets_missed` disproves any estimate that more traffic would fit.
+    /// The estimate knows only the load, so it is qualified while some class misses its targets.
     pub(crate) fn merge(all: impl IntoIterator<Item = ModelUse>, are_targets_missed: bool) -> Vec<Self> {
         let mut models = BTreeMap::<String, Vec<RoleUse>>::new();
         for ModelUse { model, roles } in all {
@@ -30,17 +30,12 @@ impl Capacity {
         models.into_iter().map(|(model, roles)| Self::new(model, roles, are_targets_missed)).collect()
     }
 
-    fn new(model: String, mut roles: Vec<RoleUse>, are_targets_missed: bool) -> Self {
-        let factor = growth(&roles);
-        let outlook = if are_targets_missed && factor.is_finite() && factor >= 1.0 {
-            for role in &mut roles {
-                role.growth = None;
-            }
-            "The strict load alone does not explain the misses; remove their cause before you add traffic.".to_owned()
-        } else {
-            outlook(&roles)
-        };
-        Self { line: format!("{model}: {}. {outlook}", uses(&roles)), model, roles }
+    fn new(model: String, roles: Vec<RoleUse>, are_targets_missed: bool) -> Self {
+        let mut line = format!("{model}: {}. {}", uses(&roles), outlook(&roles));
+        if are_targets_missed && (1.0..f64::INFINITY).contains(&growth(&roles)) {
+            line += " That estimate lags by a minute, and holds only once the cause of the present misses is removed.";
+        }
+        Self { model, roles, line }
     }
 }
 
@@ -106,10 +101,9 @@ mod tests {
     }
 
     #[test]
-    fn no_more_traffic_is_said_to_fit_while_targets_are_missed() {
+    fn spare_capacity_is_qualified_while_targets_are_missed() {
         let spare = Capacity::merge([model(Some(6.0), Some(9.0))], true).remove(0);
-        assert!(spare.line.ends_with("remove their cause before you add traffic."), "{}", spare.line);
-        assert_eq!(Vec::from_iter(spare.roles.iter().map(|it| it.growth)), [None, None]);
+        assert!(spare.line.ends_with("once the cause of the present misses is removed."), "{}", spare.line);
         let short = Capacity::merge([model(Some(0.8), Some(9.0))], true).remove(0);
         assert!(short.line.ends_with("add prefill engines, or use faster ones."), "{}", short.line);
     }

@@ -210,6 +210,10 @@ impl<'a> Findings<'a> {
 
     /// Reports that every gateway is stopping, drained or starting. One that lacks engines has their findings instead.
     fn gateways(&mut self) {
+        // A gateway can serve although its report is late.
+        if self.mesh.hosts.iter().any(|host| host.condition == Condition::Unanswered && host.is(Role::Router)) {
+            return;
+        }
         let mut states = Vec::new();
         let mut level = Level::Notice;
         for (node, report) in self.reports.iter().filter(|(_, report)| report.coverage.is_some()) {

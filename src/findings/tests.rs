@@ -30,9 +30,14 @@ fn at(seconds: u64) -> Now {
     Now { mono: Mono(seconds * 1_000_000_000), wall_ms: NOW_MS + seconds * 1_000 }
 }
 
-/// Builds a member with its report. A name that starts with `p` is a prefill host, any other a decode host.
+/// Builds a member with its report. A name that starts with `p` is a prefill host, one with `g` a gateway, and any
+/// other a decode host.
 fn member(name: &str, mut report: Value) -> (MemberLine, Option<Report>) {
-    let role = if name.starts_with('p') { "prefill" } else { "decode" };
+    let role = match name.chars().next() {
+        Some('p') => "prefill",
+        Some('g') => "router",
+        _ => "decode",
+    };
     let line =
         json!({"node": name, "generation": 1, "state": "alive", "mesh_addr": "", "roles": [role], "draining": false});
     let report = match report.as_object_mut() {

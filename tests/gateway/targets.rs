@@ -134,18 +134,25 @@ async fn streams_are_counted_against_the_targets_of_their_class_or_their_own() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_class_whose_clients_do_not_stream_is_judged_or_said_to_be_unjudged() {
     let engine = Engines::default().start(Options { token_time: Duration::from_millis(300), ..aggregated() });
-    let classes = "policy.workloads=[{name='loose', ttft_target='1h'}, {name='chat', ttft_target='1s'}]";
+    let classes = "policy.workloads=[{name='interactive', ttft_target='1h'}, {name='chat', ttft_target='1s'}]";
     let gateway = Host::pool_with(&[&engine.url()], &[classes]).await;
     let body = with(plain(0), &json!({"max_tokens": 6}));
-    for class in ["loose", "chat"] {
+    let tokenize = json!({"model": body["model"], "prompt": "it generates no token, so it does not count"});
+    assert_eq!(post(&gateway.url(), "/tokenize", &tokenize).await.unwrap().status, 200);
+    for class in ["interactive", "chat"] {
         assert_eq!(gateway.ask_with(&[("x-seam-workload", class)], &body).await.status, 200);
     }
-    gateway.shows(r#"seam_gateway_targets_total{workload="loose",target="ttft",result="met"} 1"#).await;
-    gateway.shows(r#"seam_gateway_targets_total{workload="chat",target="ttft",result="unjudged"} 1"#).await;
+    gateway
+        .shows(r#"seam_gateway_targets_total{workload="interactive",target="ttft",result="met",streamed="false"} 1"#)
+        .await;
+    gateway
+        .shows(r#"seam_gateway_targets_total{workload="chat",target="ttft",result="unjudged",streamed="false"} 1"#)
+        .await;
     until("the status names the unjudged request", async || {
         let text = seamctl(&gateway, "status --all").await;
         text.starts_with("1 of 1 request of chat in the last minute could not be judged")
             && text.contains("0 to 100 % of 1")
+            && !text.contains("% of 2")
     })
     .await;
     let _: Value = gateway.documented("/v1/mesh", "Overview").await;

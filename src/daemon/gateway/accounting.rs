@@ -311,6 +311,10 @@ impl Accounting {
     /// Judges a request that has ended, and counts the result. Targets that its client has set decide only the counter
     /// of targets, so that no client can make its class seem to miss.
     fn judge(&self, request: &mut RequestRecord) {
+        // Many quick calls of a route such as `/tokenize` would hide the misses of those that generate tokens.
+        if self.route.is_auxiliary() && !request.is_streamed {
+            return;
+        }
         let is_strict = self.class.default_limits().is_strict();
         let metrics = &self.gateway.cores.metrics;
         request.judgement = Judgement::of(request, self.class.targets, is_strict, self.has_choices);

@@ -307,8 +307,8 @@ pub(crate) const DEFINITIONS: &[Definition] = &[
     counter(
         "seam_gateway_targets_total",
         None,
-        &["workload", "target", "result"],
-        "Requests that have a target (ttft or tpot), by result: met, missed, or unjudged (not streamed, and its times prove neither). A request that the gateway or an engine fails has missed.",
+        &["workload", "target", "result", "streamed"],
+        "Requests that have a target (ttft or tpot), by result: met, missed, or unjudged (not streamed, and its times prove neither). A request that the gateway or an engine fails has missed. The label streamed is false, or absent for streams.",
     ),
     counter(
         "seam_gateway_misses_total",

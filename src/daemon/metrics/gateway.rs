@@ -21,8 +21,10 @@ pub(super) struct Requests {
     first_token: OnceLock<Histogram>,
     stages: [OnceLock<Histogram>; StageTimes::COUNT],
     duration: OnceLock<Histogram>,
-    /// For each target, the requests that have met it and those that have missed it.
+    /// For each target, the streams that have met it, that have missed it, and that could not be judged.
     targets: [OnceLock<[Counter; 3]>; 2],
+    /// The same for the requests that are not streamed.
+    unstreamed_targets: [OnceLock<[Counter; 3]>; 2],
 }
 
 impl Requests {
@@ -34,6 +36,7 @@ impl Requests {
             stages: Default::default(),
             duration: OnceLock::new(),
             targets: Default::default(),
+            unstreamed_targets: Default::default(),
         }
     }
 }
@@ -94,7 +97,8 @@ impl Metrics {
 
     /// Counts a request that has targets, by its result for each.
     pub(crate) fn gateway_targets(&self, workload: &WorkloadName, own: Targets, judgement: Judgement) {
-        let Requests { class, targets, .. } = &self.workload(workload).requests;
+        let Requests { class, targets, unstreamed_targets, .. } = &self.workload(workload).requests;
+        let targets = if judgement.is_unstreamed { unstreamed_targets } else { targets };
         let verdicts = [("ttft", own.ttft_us, judgement.met_ttft), ("tpot", own.tpot_us, judgement.met_tpot)];
         for ((target, limit, is_met), counters) in verdicts.into_iter().zip(targets) {
             if limit.is_none() || is_met.is_none() && !judgement.is_incomplete {
@@ -103,7 +107,10 @@ impl Metrics {
             // All series begin together, so that their ratio exists before the first miss.
             let [met, missed, unjudged] = counters.get_or_init(|| {
                 ["met", "missed", "unjudged"].map(|result| {
-                    let labels = vec![class.clone(), Label::new("target", target), Label::new("result", result)];
+                    let mut labels = vec![class.clone(), Label::new("target", target), Label::new("result", result)];
+                    if judgement.is_unstreamed {
+                        labels.push(Label::new("streamed", "false"));
+                    }
                     self.registry.counter("seam_gateway_targets_total", labels)
                 })
             });

@@ -63,6 +63,10 @@ fn repeats(known: &Fault, other: &Fault) -> bool {
 impl Merged {
     fn absorb(&mut self, other: Fault) {
         self.lead.wants_drain |= other.wants_drain && other.parts == self.lead.parts;
+        // As in the alert rules, the critical alert about a path replaces that about its NIC.
+        if other.alert.as_deref() == Some("SeamPathQuarantined") && self.lead.source == Some(Sensor::Nic) {
+            self.lead.alert.clone_from(&other.alert);
+        }
         let is_known = [&self.lead].into_iter().chain(&self.witnesses).any(|known| repeats(known, &other));
         if !is_known && self.witnesses.len() < MAX_WITNESSES {
             self.witnesses.push(other);

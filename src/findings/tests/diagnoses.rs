@@ -118,6 +118,8 @@ fn all_is_not_well_while_no_gateway_is_ready() {
     assert_eq!(drained.headline, "no gateway is ready for new requests (p0, p1 (drained))");
     assert_eq!(drained.findings[0].level, Level::Notice);
     assert_eq!(with(Some("stopping"), None).findings, []);
+    let unanswered = mesh([("g0", gateway(Some("stopping"))), ("g1", Value::Null), ("d0", json!({}))]);
+    assert!(unanswered.findings.iter().all(|it| !it.text.contains("no gateway")), "{:?}", unanswered.findings);
 }
 
 #[test]
@@ -145,4 +147,12 @@ fn the_start_of_a_members_fault_is_shown_on_the_overviews_clock() {
     let fault = Fault { since_ms: Some(ahead - 60_000), ..timed(Site::To(node("d1")), false) };
     let mesh = fleet(json!({"now_ms": ahead, "diagnoses": [worded(fault, ahead)]}), &Evidence::default());
     assert_eq!(mesh.findings[0].diagnosis.line, "KV transfers to d1 are slow since 18:09");
+}
+
+#[test]
+fn a_fault_with_a_later_releases_variants_is_shown_in_its_members_words() {
+    let symptom = json!({"kind": "troubled", "trouble": "melts", "ranks": []});
+    let later = json!({"line": "d1 melts", "symptom": symptom, "site": {"switch": "s1"}, "source": "thermometer"});
+    let fault = Fault::from(serde_json::from_value::<seam_types::diagnosis::Diagnosis>(later).unwrap());
+    assert_eq!((fault.line(), fault.site, fault.source), ("d1 melts".to_owned(), Site::default(), None));
 }

@@ -130,3 +130,15 @@ fn gateways_with_other_figures_for_a_model_give_one_finding() {
     let found = findings(&Evidence { faults, ..Evidence::default() }, json!({}));
     assert_eq!(found, ["KV memory limits m (3 wait)", "KV memory limits n (5 wait)"]);
 }
+
+#[test]
+fn a_nic_that_makes_paths_unusable_has_the_alert_that_fires() {
+    let nic = json!({"name": "mlx5_0", "rdma_layer": "InfiniBand", "fault": "flaps"});
+    for (of_path, expected) in [("SeamPathGray", "SeamNicFault"), ("SeamPathQuarantined", "SeamPathQuarantined")] {
+        let faults = vec![probed(Site::To(node("d1"))).with_alert(of_path)];
+        let nics = serde_json::from_value(json!({"d1": [nic]})).unwrap();
+        let members = ["p0", "d0", "d1"].map(|name| (name, json!({})));
+        let mesh = mesh_with(members, &Evidence { faults, nics, ..Evidence::default() });
+        assert_eq!(Vec::from_iter(mesh.findings.iter().map(|it| it.alert.as_deref())), [Some(expected)]);
+    }
+}

@@ -125,7 +125,8 @@ pub(crate) struct Cost {
     queue: u64,
     /// Computing the tokens that are not cached.
     compute: u64,
-    /// See [`Weights::cache_percent`]. A transfer pays its usual time again, because it delays the others on its NICs.
+    /// For a prompt, see [`Weights::cache_percent`]. A transfer has no weight: it pays its usual time once more,
+    /// because it delays the others on its NICs.
     cache: u64,
     /// Pushing young tokens towards eviction.
     evict: u64,

@@ -92,6 +92,8 @@ pub struct Judgement {
     /// The response was not streamed, and its times leave a target undecided.
     #[serde(skip_serializing_if = "Not::not")]
     pub is_incomplete: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_unstreamed: bool,
 }
 
 impl Judgement {
@@ -103,7 +105,8 @@ impl Judgement {
         if request.is_failed || request.status >= 400 {
             let [met_ttft, met_tpot] = [targets.ttft_us, targets.tpot_us].map(|target| target.and(Some(false)));
             met_ttft.or(met_tpot)?;
-            return Some(Self { met_ttft, met_tpot, cause: Some(MissCause::Failure), is_incomplete: false });
+            let cause = Some(MissCause::Failure);
+            return Some(Self { met_ttft, met_tpot, cause, is_incomplete: false, is_unstreamed: !request.is_streamed });
         }
         if request.is_streamed {
             Self::of_stream(request, targets, is_strict)
@@ -132,7 +135,7 @@ impl Judgement {
             None if request.tries.iter().any(|attempt| attempt.was_moved()) => Some(MissCause::Retry),
             None => Some(MissCause::SlowSteps),
         };
-        Some(Self { met_ttft, met_tpot, cause, is_incomplete: false })
+        Some(Self { met_ttft, met_tpot, cause, ..Self::default() })
     }
 
     /// A response that is not streamed gives only bounds: its tokens came after its prefill, and before its end.
@@ -147,7 +150,7 @@ impl Judgement {
         // A prefill leg that awaits its transfer can end long after the first token.
         let prefill = if request.has_transfer_in_prefill() { None } else { prefill };
         let earliest_ms: f64 = [receive, queue, retry, slices, prefill].into_iter().flatten().sum();
-        let mut judgement = Self::default();
+        let mut judgement = Self { is_unstreamed: true, ..Self::default() };
         match ttft_ms {
             Some(limit_ms) if total_ms <= limit_ms => judgement.met_ttft = Some(true),
             Some(limit_ms) if earliest_ms > limit_ms => {

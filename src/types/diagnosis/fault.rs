@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
 use super::{Diagnosis, Ends, Site, Symptom, Topic};
 use crate::model::NodeName;
@@ -25,11 +27,14 @@ pub enum Sensor {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Fault {
+    #[serde(deserialize_with = "or_default")]
     pub site: Site,
     /// The engines, ranks or ports at the site that have the fault, if the sensor can tell.
     pub ends: Ends,
+    #[serde(deserialize_with = "or_default")]
     pub symptom: Symptom,
     /// Set if the fault lies in the network that carries KV caches.
+    #[serde(deserialize_with = "or_default")]
     pub source: Option<Sensor>,
     /// The start, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
@@ -49,6 +54,11 @@ pub struct Fault {
     pub wants_drain: bool,
     /// The alert whose runbook applies.
     pub alert: Option<String>,
+}
+
+/// A later release may send a variant that this one lacks. The fault is then shown in the words that came with it.
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(from: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(Value::deserialize(from)?).unwrap_or_default())
 }
 
 impl Fault {

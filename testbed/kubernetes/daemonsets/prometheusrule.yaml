@@ -162,19 +162,20 @@ spec:
             (seam_gateway_model_errors_total unless last_over_time(seam_gateway_model_errors_total[5m] offset 5m)
             unless count_over_time(seam_gateway_model_errors_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
             or increase(seam_gateway_model_errors_total[5m]))
-        # The share of a class's requests that have missed a target, at all gateways together.
+        # The share of a class's requests that have missed a target, at all gateways together. Streams count apart,
+        # because the many requests that cannot be judged without streaming would hide their misses.
         - record: seam:targets_missed:ratio1m
           expr: >-
-            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1m]))
-            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1m])) > 0)
+            sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[1m]))
+            / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[1m])) > 0)
         - record: seam:targets_missed:ratio5m
           expr: >-
-            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[5m]))
-            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[5m])) > 0)
+            sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[5m]))
+            / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[5m])) > 0)
         - record: seam:targets_missed:ratio1h
           expr: >-
-            sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1h]))
-            / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1h])) > 0)
+            sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[1h]))
+            / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[1h])) > 0)
         - record: seam:targets_allowance:min
           expr: 1 - max by (cluster, namespace, workload) (seam_gateway_target_share)
         - record: seam:transfer_seconds:p99
@@ -466,11 +467,12 @@ spec:
         # each ends the alert soon after the misses. A class that allows many misses burns fast if half of it misses.
         - alert: SeamTargetMissed
           expr: >-
+            max by (cluster, namespace, workload, target) (
             ((seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () clamp_max(10 * seam:targets_allowance:min, 0.5)
             and seam:targets_missed:ratio1m > on (cluster, namespace, workload) group_left () seam:targets_allowance:min)
             or (seam:targets_missed:ratio1h > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min
             and seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min))
-            and sum by (cluster, namespace, workload, target) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3
+            and sum by (cluster, namespace, workload, target, streamed) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3)
           for: 1m
           labels: {severity: warning}
           annotations:

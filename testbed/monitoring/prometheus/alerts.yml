@@ -281,11 +281,12 @@ groups:
       # each ends the alert soon after the misses. A class that allows many misses burns fast if half of it misses.
       - alert: SeamTargetMissed
         expr: >-
+          max by (cluster, namespace, workload, target) (
           ((seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () clamp_max(10 * seam:targets_allowance:min, 0.5)
           and seam:targets_missed:ratio1m > on (cluster, namespace, workload) group_left () seam:targets_allowance:min)
           or (seam:targets_missed:ratio1h > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min
           and seam:targets_missed:ratio5m > on (cluster, namespace, workload) group_left () 2 * seam:targets_allowance:min))
-          and sum by (cluster, namespace, workload, target) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3
+          and sum by (cluster, namespace, workload, target, streamed) (increase(seam_gateway_targets_total{result="missed"}[5m])) >= 3)
         for: 1m
         labels: {severity: warning}
         annotations:

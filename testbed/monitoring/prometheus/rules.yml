@@ -156,19 +156,20 @@ groups:
           (seam_gateway_model_errors_total unless last_over_time(seam_gateway_model_errors_total[5m] offset 5m)
           unless count_over_time(seam_gateway_model_errors_total[10m]) >= on (cluster, namespace, node) group_left () seam:scrapes:sum10m)
           or increase(seam_gateway_model_errors_total[5m]))
-      # The share of a class's requests that have missed a target, at all gateways together.
+      # The share of a class's requests that have missed a target, at all gateways together. Streams count apart,
+      # because the many requests that cannot be judged without streaming would hide their misses.
       - record: seam:targets_missed:ratio1m
         expr: >-
-          sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1m]))
-          / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1m])) > 0)
+          sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[1m]))
+          / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[1m])) > 0)
       - record: seam:targets_missed:ratio5m
         expr: >-
-          sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[5m]))
-          / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[5m])) > 0)
+          sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[5m]))
+          / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[5m])) > 0)
       - record: seam:targets_missed:ratio1h
         expr: >-
-          sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total{result="missed"}[1h]))
-          / (sum by (cluster, namespace, workload, target) (rate(seam_gateway_targets_total[1h])) > 0)
+          sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total{result="missed"}[1h]))
+          / (sum by (cluster, namespace, workload, target, streamed) (rate(seam_gateway_targets_total[1h])) > 0)
       - record: seam:targets_allowance:min
         expr: 1 - max by (cluster, namespace, workload) (seam_gateway_target_share)
       - record: seam:transfer_seconds:p99

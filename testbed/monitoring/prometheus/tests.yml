@@ -554,6 +554,20 @@ tests:
           - {labels: '{alertname="SeamNicFault"}', value: 2}
           - {labels: '{alertname="SeamPathGray"}', value: 1}
 
+  - name: requests that cannot be judged do not hide the misses of streams
+    interval: 1m
+    input_series:
+      - {series: 'seam_gateway_target_share{node="g0", workload="chat"}', values: "0.99x20"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="met"}', values: "0+92x20"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="missed"}', values: "0+8x20"}
+      - {series: 'seam_gateway_targets_total{node="g0", workload="chat", target="ttft", result="unjudged", streamed="false"}', values: "0+900x20"}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: SeamTargetMissed
+        exp_alerts:
+          - exp_labels: {severity: warning, workload: chat, target: ttft}
+            exp_annotations: {summary: "8% of the class chat miss its ttft_target", runbook: docs/alerts.md#seamtargetmissed}
+
   - name: SeamEngineSilent
     interval: 15s
     input_series:

@@ -351,7 +351,9 @@ impl Evidence {
             let has_successor = claim.events.iter().any(|(at, _)| explained.contains(at));
             let is_lasting = claim.estimate.lasts > 0.5;
             if self.condition(*part) == PathCondition::Gray && *is_runner_up && is_lasting && !has_successor {
-                *suspect = self.suspects.get(part).cloned();
+                let timely = self.tallies.get(part).map_or(0, |tally| tally.timely);
+                let timely_since = claim.events.last().map_or(0, |(_, event)| timely.saturating_sub(event.timely));
+                *suspect = self.suspects.get(part).map(|known| Suspect { timely_since, ..known.clone() });
             }
         }
     }
