@@ -41,6 +41,7 @@ pub use definitions::{Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
 pub use gauges::PathSeries;
 pub(crate) use lock::LockTimes;
+pub(crate) use totals::JOURNAL_QUEUE;
 pub(crate) use usage::{RequestTokens, Tokens};
 
 /// Maximum number of classes with their own series; further ones count as `other`.

@@ -43,10 +43,9 @@ use seam_types::model::{Generation, NodeName};
 
 use crate::clock::Clock;
 use crate::folder::{self, Folder};
-use crate::metrics::Metrics;
+use crate::metrics::{JOURNAL_QUEUE, Metrics};
 use control::Control;
 pub(crate) use control::flush_all;
-pub(crate) use queue::JOURNAL_QUEUE;
 use queue::{RECORDS_QUEUE, Sender};
 use recorder::Recorder;
 use records::RecordFiles;

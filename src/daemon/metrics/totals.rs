@@ -8,7 +8,9 @@ use seam_findings::Traffic;
 use seam_types::model::Outcome;
 
 use super::Metrics;
-use crate::actors::journal::JOURNAL_QUEUE;
+
+/// The `queue` label of `seam_queue_dropped_total` for the steps that a journal has dropped.
+pub(crate) const JOURNAL_QUEUE: &str = "journal";
 
 /// The counters of [`Traffic`], since startup.
 #[derive(Default)]

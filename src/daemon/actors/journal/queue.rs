@@ -17,9 +17,7 @@ use super::control::Control;
 use super::epoch::{Epoch, first_epoch};
 use super::lost::Lost;
 
-/// The `queue` label of `seam_queue_dropped_total` for dropped steps.
-pub(crate) const JOURNAL_QUEUE: &str = "journal";
-/// The `queue` label for dropped decision records.
+/// The `queue` label of `seam_queue_dropped_total` for dropped decision records.
 pub(super) const RECORDS_QUEUE: &str = "records";
 
 /// Maximum number of queued entries.

@@ -7,10 +7,10 @@ use seam_journal::{Entry, Part, Turn};
 use seam_types::core::Now;
 
 use super::lost::Lost;
-use super::queue::{JOURNAL_QUEUE, Message, RecordedStep, Reservation, Resumed, Sender};
+use super::queue::{Message, RecordedStep, Reservation, Resumed, Sender};
 use super::tape::Tape;
 use super::weight::Recorded;
-use crate::metrics::Metrics;
+use crate::metrics::{JOURNAL_QUEUE, Metrics};
 
 /// Clones each step and queues it for the writer.
 pub(super) struct Recorder<C: Recorded> {

@@ -15,9 +15,8 @@ use seam_journal::{Header, Writer};
 
 use super::outage::Outage;
 use super::output::{self, Output};
-use super::queue::JOURNAL_QUEUE;
 use super::retention;
-use crate::metrics::Metrics;
+use crate::metrics::{JOURNAL_QUEUE, Metrics};
 
 /// The routing log of one incarnation.
 pub(super) struct RoutingFiles {

@@ -7,8 +7,8 @@ use seam_journal::routing::RoutingEntry;
 use seam_router::{Input, Router};
 use seam_types::core::Mono;
 
-use super::queue::{JOURNAL_QUEUE, Message, Sender};
-use crate::metrics::Metrics;
+use super::queue::{Message, Sender};
+use crate::metrics::{JOURNAL_QUEUE, Metrics};
 
 /// How long recording pauses after the queue was full, in milliseconds. The pause keeps recording from resuming too
 /// often, because each resumption takes a snapshot of the router, which delays requests.

@@ -30,11 +30,11 @@ use super::epoch::{Epoch, next_epoch};
 use super::lost::{Losses, Lost};
 use super::outage::Outage;
 use super::output::{self, Output};
-use super::queue::{JOURNAL_QUEUE, RecordedStep, Resumed};
+use super::queue::{RecordedStep, Resumed};
 use super::retention;
 use crate::clock::Clock;
 use crate::folder::Folder;
-use crate::metrics::Metrics;
+use crate::metrics::{JOURNAL_QUEUE, Metrics};
 
 /// The incarnation's details, written to every segment header.
 pub(super) struct Incarnation {

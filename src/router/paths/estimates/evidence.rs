@@ -50,7 +50,7 @@ enum Cause {
     Unknown,
     Fault(Part),
     /// This part caused the delay, but has since recovered. The transfer counts as evidence again only if the part has
-    /// another late transfer.
+    /// a similar delay.
     Repaired(Part),
 }
 
@@ -434,7 +434,7 @@ impl Evidence {
             let host = entry.path.parts().find(|part| settled.contains_key(part));
             for (part, &timely) in entry.path.parts().zip(&entry.timely) {
                 let (events, is_unresolved) = of_parts.entry(part).or_default();
-                let is_open = !is_repaired || entry.cause == Cause::Repaired(part);
+                let is_open = !is_repaired || entry.cause == Cause::Repaired(part) && self.has_relapsed(part, at);
                 if is_open && may_explain(part, entry, host, settled) && !entry.spared_by.contains(&part) {
                     events.push((at, Event { timely, chance }));
                     *is_unresolved = !is_repaired;
@@ -450,6 +450,15 @@ impl Evidence {
             Some(Candidate { part, events, timely, noise: (slight + clear + extreme) / 2.0, is_gray, settled_from })
         };
         open.filter_map(candidate).collect()
+    }
+
+    /// Whether the part has had a delay like that of the repaired entry at index `at` since. A slight delay is usually
+    /// noise, and must not bring back the suspicion of a severe fault.
+    fn has_relapsed(&self, part: Part, at: usize) -> bool {
+        let Some([repaired, later @ ..]) = self.entries.get(at..) else { return false };
+        let was_slight = repaired.late.severity() == Severity::Slight;
+        let mut open = later.iter().filter(|it| !matches!(it.cause, Cause::Repaired(_)) && it.path.crosses(part));
+        open.any(|it| was_slight || it.late.severity() != Severity::Slight)
     }
 
     /// Whether the part may only seem faulty because of ranks that run in lockstep. A rank that loses fetches computes

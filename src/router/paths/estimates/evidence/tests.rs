@@ -192,6 +192,22 @@ impl Fleet {
 }
 
 #[test]
+fn only_a_similar_delay_brings_back_the_suspicion_of_a_repaired_fault() {
+    for (ms, is_back) in [(LIMIT_MS + 20, false), (1_500, true)] {
+        let nic = decode_nic(1, 0);
+        let mut fleet = Fleet { faults: vec![(nic, 1.0)], ..Fleet::warm(0, (4, 1, 1), 0.0) };
+        (0..100).for_each(|_| _ = fleet.transfer());
+        fleet.faults.clear();
+        fleet.samples_until(nic, false);
+        let path = std::iter::repeat_with(|| fleet.path()).find(|path| path.crosses(nic)).unwrap();
+        fleet.now = fleet.now.plus_ms(5_000);
+        fleet.add_late(path, late(ms));
+        let late_transfers = fleet.evidence.suspects.get(&nic).map_or(0, |it| it.paths.len());
+        assert_eq!(late_transfers > 1, is_back, "{ms} ms");
+    }
+}
+
+#[test]
 fn some_part_stays_gray_while_the_blame_moves_to_smaller_parts() {
     for seed in 0..SEEDS {
         let faults = Vec::from_iter((5..8).map(|rank| (decode_nic(0, rank), 1.0)));
