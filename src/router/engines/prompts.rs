@@ -45,9 +45,6 @@ pub struct Prompts {
     weighted_tokens: u64,
     /// The time at which the endpoint began the first prompt.
     since: Mono,
-    /// The tokens that were queued after `since`. They have missed the step that computes the first prompt.
-    #[serde(default)]
-    later_tokens: u64,
     /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
     last_unmeasured: u64,
 }
@@ -56,9 +53,7 @@ impl Prompts {
     /// Appends a prompt. `other_tokens` are the tokens that other gateways have queued on the endpoint.
     pub fn push(&mut self, now: Mono, prompt: Prompt, other_tokens: u64) {
         if self.queue.is_empty() {
-            self.begin_next(now);
-        } else if now > self.since {
-            self.later_tokens += prompt.tokens;
+            self.since = now;
         }
         self.tokens += prompt.tokens;
         self.weighted_tokens += weighted(prompt.start, prompt.tokens);
@@ -86,7 +81,7 @@ impl Prompts {
             self.queue.range_mut(..at).for_each(|(prompt, _)| prompt.is_observed = false);
             self.spoil_runs();
         }
-        self.begin_next(now);
+        self.since = now;
         let (_, run) = self.take(at)?;
         if id > self.last_unmeasured { Some(run) } else { None }
     }
@@ -96,13 +91,9 @@ impl Prompts {
         let at = self.position(id)?;
         self.spoil_runs();
         if at == 0 {
-            self.begin_next(now);
+            self.since = now;
         }
-        let (prompt, _) = self.take(at)?;
-        if prompt.sent_at > self.since {
-            self.later_tokens = self.later_tokens.saturating_sub(prompt.tokens);
-        }
-        Some(prompt)
+        self.take(at).map(|(prompt, _)| prompt)
     }
 
     /// Lets a prompt expire at its estimated completion time, because nobody will report when it is computed.
@@ -110,12 +101,6 @@ impl Prompts {
         if let Some((prompt, _)) = self.position(id).and_then(|at| self.queue.get_mut(at)) {
             prompt.is_observed = false;
         }
-    }
-
-    /// The endpoint begins a step, which may take all the prompts that are queued.
-    fn begin_next(&mut self, at: Mono) {
-        self.since = at;
-        self.later_tokens = 0;
     }
 
     fn position(&self, id: u64) -> Option<usize> {
@@ -142,25 +127,22 @@ impl Prompts {
             if done_at > now {
                 break;
             }
-            self.begin_next(done_at);
+            self.since = done_at;
             self.take(0);
         }
     }
 
-    /// The expected time until all prompts are computed, in microseconds. The estimate grows while the first ones
-    /// are overdue, which reveals a slow or paused endpoint before it has finished anything. The later prompts then
-    /// still need all their time.
+    /// The expected time until all prompts are computed, in microseconds. The estimate grows while they are overdue,
+    /// which reveals a slow or paused endpoint before it has finished anything.
     #[inline]
     pub(super) fn remaining_us(&self, now: Mono, pace: &Pace) -> u64 {
         let Some((first, _)) = self.queue.front() else { return 0 };
-        let later_tokens = if first.is_observed { self.later_tokens } else { 0 };
-        let begun_tokens = self.tokens.saturating_sub(later_tokens);
-        let elapsed_us = now.ms_since(self.since) * 1_000;
-        let left_us = begun_tokens.saturating_mul(pace.own_us).saturating_sub(elapsed_us);
+        let all = self.tokens.saturating_mul(pace.own_us);
+        let elapsed = now.ms_since(self.since) * 1_000;
         // The mean pace includes earlier pauses, so a pause shows sooner against the best pace.
-        let due_us = begun_tokens.saturating_mul(pace.best_us).saturating_add(pace.fixed_us);
-        let overdue_us = if first.is_observed { elapsed_us.saturating_sub(due_us) } else { 0 };
-        (left_us + overdue_us).saturating_add(later_tokens.saturating_mul(pace.own_us))
+        let due = self.tokens.saturating_mul(pace.best_us).saturating_add(pace.fixed_us);
+        let overdue = if first.is_observed { elapsed.saturating_sub(due) } else { 0 };
+        all.saturating_sub(elapsed) + overdue
     }
 
     /// The time until all prompts should be computed, in microseconds.
@@ -195,5 +177,24 @@ impl Prompts {
     /// computed yet.
     pub fn is_pending(&self, index_use: u64) -> bool {
         self.queue.front().is_some_and(|(first, _)| index_use > first.index_uses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_that_often_pauses_does_not_look_free_when_its_mean_time_is_up() {
+        let mut pace = Pace::default();
+        pace.own_us = 100;
+        pace.best_us = 40;
+        let sent_at = Mono(0);
+        let prompt =
+            Prompt { id: 1, sent_at, tokens: 1_000, start: 0, is_observed: true, index_uses: 0, new_blocks: 0 };
+        let mut prompts = Prompts::default();
+        prompts.push(sent_at, prompt, 0);
+        let remaining_ms = [0, 40, 100, 200].map(|ms| prompts.remaining_us(sent_at.plus_ms(ms), &pace) / 1_000);
+        assert_eq!(remaining_ms, [100, 60, 60, 160]);
     }
 }

@@ -41,17 +41,6 @@ fn a_prompt_that_is_almost_computed_counts_less_than_a_shorter_one_just_begun() 
 }
 
 #[test]
-fn a_prompt_behind_an_overdue_one_still_needs_all_its_time() {
-    let mut gateway = measured_pool(100);
-    gateway.change("w1", |status| status.draining = true);
-    gateway.begin(&runs(&[('x', 1_000)]), "aggregated w0");
-    gateway.after(50).begin(&runs(&[('y', 3_000)]), "aggregated w0");
-    gateway.after(350).change("w1", |status| status.draining = false);
-    gateway.begin(&runs(&[('v', 3_000)]), "aggregated w1");
-    assert_eq!(gateway.route(&long('z')), "aggregated w1", "w0 has paused, and has not begun its second prompt");
-}
-
-#[test]
 fn an_endpoint_that_computes_slowly_gets_prompts_only_when_the_others_have_a_queue() {
     let mut gateway = measured_pool(400);
     // With two engines, the median time per token is that of the faster one.

@@ -453,12 +453,13 @@ impl Evidence {
     }
 
     /// Whether the part has had a delay like that of the repaired entry at index `at` since. A slight delay is usually
-    /// noise, and must not bring back the suspicion of a severe fault.
+    /// noise, and must not bring back the suspicion of a severe fault. The fabric is exempt, because its suspicion makes
+    /// no request avoid a path.
     fn has_relapsed(&self, part: Part, at: usize) -> bool {
         let Some([repaired, later @ ..]) = self.entries.get(at..) else { return false };
         let was_slight = repaired.late.severity() == Severity::Slight;
         let mut open = later.iter().filter(|it| !matches!(it.cause, Cause::Repaired(_)) && it.path.crosses(part));
-        open.any(|it| was_slight || it.late.severity() != Severity::Slight)
+        open.any(|it| part.is_fabric() || was_slight || it.late.severity() != Severity::Slight)
     }
 
     /// Whether the part may only seem faulty because of ranks that run in lockstep. A rank that loses fetches computes
