@@ -1,9 +1,9 @@
 //! Finds the pairs whose transfers are never late by their own past, because their link has always been slow.
 //!
 //! A higher cost needs only two medians (`usual.rs`). Naming a link needs more: a run of slow transfers, which neither
-//! the engine's steps nor the fleet's measured noise can explain.
+//! the engine's steps nor a burst of traffic can explain.
 
-use seam_cores::lateness::{Margin, UsualSample};
+use seam_cores::lateness::UsualSample;
 use seam_cores::policy::limits::Limits;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
@@ -69,16 +69,13 @@ impl Transfers {
             record.quick_at = Some(transfer.since);
             return;
         }
-        let Some(model) = self.models.get(&transfer.path.model) else { return };
-        let Some(peers_ms) = model.samples.peers_median_ms(&sample.pair, sample.size) else { return };
+        let model = self.models.get(&transfer.path.model);
+        let Some(peers_ms) = model.and_then(|it| it.samples.peers_median_ms(&sample.pair, sample.size)) else { return };
         let delay_ms = own_ms.saturating_sub(peers_ms);
-        // In a noisy fleet, one transfer in five takes twice the median, and those of one burst do so together.
-        let noise_ms = match model.delays.noise() {
-            Some(noise) => Margin { noise: Some(noise), steps_ms: transfer.steps_ms }.ms(peers_ms),
-            None => transfer.steps_ms,
-        };
-        let explained_ms = noise_ms.saturating_add(transfer.long_steps_ms());
-        if own_ms / SLOW_FACTOR >= peers_ms && delay_ms > explained_ms && most_read_ms >= delay_ms {
+        let engine_ms = transfer.steps_ms.saturating_add(transfer.long_steps_ms());
+        // The transfers of a burst slow each other more than their sizes explain, and so are slow together.
+        let factor = if sample.size.beside_tokens == 0 { SLOW_FACTOR } else { SLOW_FACTOR + 1 };
+        if own_ms / factor >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {
             let tokens = sample.size.tokens;
             let new = SlowRun { count: 0, since: transfer.since, last_at: transfer.since, tokens, own_ms, peers_ms };
             let old = record.slow_run.unwrap_or(new);

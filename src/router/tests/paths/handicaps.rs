@@ -115,25 +115,22 @@ fn slow_handovers_with_quick_reads_name_no_link() {
 }
 
 #[test]
-fn a_run_of_slow_transfers_names_a_link_only_if_it_stands_out_from_the_fleets_noise() {
-    let quiet = [USUAL_MS; 5];
-    let noisy = [100, 100, 150, 100, 250];
-    for (times_ms, expected) in [(quiet, vec!["KV transfers from p0 to d0 are slow"]), (noisy, Vec::new())] {
+fn a_quick_transfer_of_any_pair_keeps_its_host_from_being_named() {
+    for (middle_ms, expected) in [(250, vec!["KV transfers to d0 are slow"]), (USUAL_MS, Vec::new())] {
         let mut lab = Lab::new(Gateway::direct(five_engines()).with_rules(by_cost()));
         lab.runs_tests = false;
-        let others = Vec::from_iter(lab.pairs().into_iter().filter(|pair| *pair != names(("p0", "d0"))));
-        for round in 0..20 {
-            for (number, (prefill, decode)) in others.iter().enumerate() {
-                lab.set(&format!("{prefill}>{decode}"), times_ms[(round + number) % times_ms.len()]);
-                lab.transfer_over((prefill, decode));
+        for pair in [("p0", "d1"), ("p1", "d2")].repeat(12) {
+            lab.transfer_over(pair);
+        }
+        for (prefill, ms, count) in [("p0", 250, 3), ("p1", middle_ms, 1), ("p1", 250, 3), ("p0", 250, 1)] {
+            lab.set(">d0", ms);
+            for _ in 0..count {
+                lab.transfer_over((prefill, "d0"));
             }
+            // The engine reports the range of its recent reads, which must not include those of the last phase.
+            lab.run(6_000);
         }
-        lab.set("p0>d0", 250);
-        for _ in 0..10 {
-            lab.transfer_over(("p0", "d0"));
-        }
-        lab.run(1_000);
         lab.use_strict_class();
-        assert_eq!(lab.notes(), expected, "{times_ms:?}");
+        assert_eq!(lab.notes(), expected, "{middle_ms} ms");
     }
 }
