@@ -3,7 +3,7 @@
 //! A higher cost needs only two medians (`usual.rs`). Naming a link needs more: a run of slow transfers, which neither
 //! the engine's steps nor a burst of traffic can explain.
 
-use seam_cores::lateness::UsualSample;
+use seam_cores::lateness::{Size, UsualSample};
 use seam_cores::policy::limits::Limits;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
@@ -53,8 +53,12 @@ impl SlowRun {
 }
 
 impl Transfers {
-    /// Extends or ends the run of a large transfer's pair. `quick_ms` is the lower quartile of the other pairs' times.
-    pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample<EngineId>, quick_ms: u64) {
+    /// Extends or ends the run of a large transfer's pair.
+    pub(super) fn update_slow_run(&mut self, transfer: &Transfer, sample: UsualSample<EngineId>) {
+        let Some(model) = self.models.get(&transfer.path.model) else { return };
+        // The allowance for other transfers could make a slow link look quick, so it does not apply here.
+        let alone = Size { beside_tokens: 0, ..sample.size };
+        let Some(quick_ms) = model.samples.peers_ms(&sample.pair, alone) else { return };
         let Some(record) = self.pairs.get_mut(&sample.pair) else { return };
         // Transfers that are neither slow nor quick end a run only with time.
         record.slow_run.take_if(|run| transfer.since.ms_since(run.last_at) >= 2 * RECENT_MS);
@@ -69,13 +73,10 @@ impl Transfers {
             record.quick_at = Some(transfer.since);
             return;
         }
-        let model = self.models.get(&transfer.path.model);
-        let Some(peers_ms) = model.and_then(|it| it.samples.peers_median_ms(&sample.pair, sample.size)) else { return };
+        let Some(peers_ms) = model.samples.peers_median_ms(&sample.pair, sample.size) else { return };
         let delay_ms = own_ms.saturating_sub(peers_ms);
         let engine_ms = transfer.steps_ms.saturating_add(transfer.long_steps_ms());
-        // The transfers of a burst slow each other more than their sizes explain, and so are slow together.
-        let factor = if sample.size.beside_tokens == 0 { SLOW_FACTOR } else { SLOW_FACTOR + 1 };
-        if own_ms / factor >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {
+        if own_ms / SLOW_FACTOR >= peers_ms && delay_ms > engine_ms && most_read_ms >= delay_ms {
             let tokens = sample.size.tokens;
             let new = SlowRun { count: 0, since: transfer.since, last_at: transfer.since, tokens, own_ms, peers_ms };
             let old = record.slow_run.unwrap_or(new);

@@ -116,7 +116,7 @@ impl Transfers {
             return;
         }
         let (own_ms, Some(peers_ms)) = self.usual_times(transfer.path, sample.size) else { return };
-        self.update_slow_run(transfer, sample, peers_ms);
+        self.update_slow_run(transfer, sample);
         // A pair is distant only if it takes at least twice as long as its peers. A smaller difference is noise, and
         // penalising it would keep a healthy pair idle.
         let extra_ms = own_ms.filter(|ms| ms / SLOW_FACTOR >= peers_ms).map_or(0, |ms| ms - peers_ms);
