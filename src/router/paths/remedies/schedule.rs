@@ -396,7 +396,11 @@ impl<'a> Planner<'a> {
         let probed = estimates.link_faults().keys().filter(move |pair| is_unused(pair, RECENT_MS));
         let interval_ms = |run: SlowRun| if run.count < MIN_SLOW_TRANSFERS { RECENT_MS / 10 } else { RECENT_MS / 2 };
         let slow = transfers.slow_pairs().filter(move |(pair, run)| is_unused(pair, interval_ms(*run)));
-        let avoided = probed.chain(slow.map(|(pair, _)| pair)).map(|pair| (pair, TestReason::Routine));
+        // A short run may be noise, so the budget of a healthy fleet pays for its tests.
+        let reason =
+            |run: SlowRun| if run.count < MIN_SLOW_TRANSFERS { TestReason::Doubt } else { TestReason::Routine };
+        let avoided =
+            probed.map(|pair| (pair, TestReason::Routine)).chain(slow.map(move |(pair, run)| (pair, reason(run))));
         let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
         pairs.filter_map(|(&(from, to), reason)| {
             let path = self.engines.by_id(to)?.path_from(self.engines.by_id(from)?.end(None), None);
