@@ -452,9 +452,9 @@ impl Evidence {
         open.filter_map(candidate).collect()
     }
 
-    /// Whether the part has had a delay like that of the repaired entry at index `at` since. A slight delay is usually
-    /// noise, and must not bring back the suspicion of a severe fault. The fabric is exempt, because its suspicion makes
-    /// no request avoid a path.
+    /// Whether the repaired entry at index `at` was followed by a similar delay on the part. A slight delay is usually
+    /// noise, and must not bring back the suspicion of a severe fault. The fabric is exempt, because a healthy sender
+    /// would otherwise be blamed for the slight delays that follow its repair.
     fn has_relapsed(&self, part: Part, at: usize) -> bool {
         let Some([repaired, later @ ..]) = self.entries.get(at..) else { return false };
         let was_slight = repaired.late.severity() == Severity::Slight;
