@@ -11,9 +11,9 @@ use super::HISTORY_MS;
 use super::series::INTERVAL_MS;
 use super::text::counted;
 
-const MINUTE_MS: u64 = 60_000;
+pub(crate) const MINUTE_MS: u64 = 60_000;
 /// A class still misses its targets if its last miss is at most this old, in milliseconds.
-const ONGOING_MS: u64 = 15_000;
+pub(crate) const ONGOING_MS: u64 = 15_000;
 /// Small counts have a longer tail than their standard deviation suggests, so a finding needs this many further misses.
 const SPARE_MISSES: f64 = 2.0;
 /// A finding leaves out a cause that has fewer than one in this many misses.

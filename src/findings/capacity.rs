@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use seam_router::{EngineRole, ModelUse, RoleUse};
+use seam_router::{EngineRole, MissCause, ModelUse, RoleUse};
 use serde::{Deserialize, Serialize};
 
 /// An estimate beyond this factor says only that the fleet is nearly idle.
@@ -19,24 +19,49 @@ pub struct Capacity {
 
 impl Capacity {
     /// Each gateway reports the use of the whole fleet. Of several reports, this keeps the most cautious one.
-    /// The estimate knows only the load, so it is qualified while some class misses its targets.
-    pub(crate) fn merge(all: impl IntoIterator<Item = ModelUse>, are_targets_missed: bool) -> Vec<Self> {
+    /// `miss_causes` has the models whose strict requests are missing their targets.
+    pub(crate) fn merge(
+        all: impl IntoIterator<Item = ModelUse>,
+        miss_causes: &BTreeMap<String, MissCause>,
+    ) -> Vec<Self> {
         let mut models = BTreeMap::<String, Vec<RoleUse>>::new();
         for ModelUse { model, roles } in all {
             if models.get(&model).is_none_or(|known| growth(&roles) < growth(known)) {
                 models.insert(model, roles);
             }
         }
-        models.into_iter().map(|(model, roles)| Self::new(model, roles, are_targets_missed)).collect()
+        models.into_iter().map(|(model, roles)| Self::new(miss_causes.get(&model).copied(), model, roles)).collect()
     }
 
-    fn new(model: String, roles: Vec<RoleUse>, are_targets_missed: bool) -> Self {
-        let mut line = format!("{model}: {}. {}", uses(&roles), outlook(&roles));
-        if are_targets_missed && (1.0..f64::INFINITY).contains(&growth(&roles)) {
-            line += " That estimate lags by a minute, and holds only once the cause of the present misses is removed.";
+    fn new(miss_cause: Option<MissCause>, model: String, mut roles: Vec<RoleUse>) -> Self {
+        let mut line = format!("{model}: {}. ", uses(&roles));
+        // The estimate knows only the average load, so misses that show a shortage overrule it.
+        let lacking = miss_cause.and_then(lacking_role);
+        if let Some(short) = roles.iter_mut().find(|it| lacking.is_some_and(|role| does_work_of(it.role, role))) {
+            short.growth = Some(short.growth.unwrap_or(1.0).min(1.0));
+            let role = name(short.role);
+            line += &format!("Strict requests already miss their targets; add {role} engines, or use faster ones.");
+        } else {
+            line += &outlook(&roles);
+            if miss_cause.is_some() && (1.0..f64::INFINITY).contains(&growth(&roles)) {
+                line += " The present misses have another cause than the load.";
+            }
         }
         Self { model, roles, line }
     }
+}
+
+/// The role of which more engines would prevent such misses.
+fn lacking_role(cause: MissCause) -> Option<EngineRole> {
+    match cause {
+        MissCause::PrefillWait => Some(EngineRole::Prefill),
+        MissCause::DecodeWait | MissCause::SlowSteps => Some(EngineRole::Decode),
+        _ => None,
+    }
+}
+
+fn does_work_of(engines: EngineRole, role: EngineRole) -> bool {
+    engines == role || engines == EngineRole::Both
 }
 
 fn growth(roles: &[RoleUse]) -> f64 {
@@ -96,21 +121,28 @@ mod tests {
             (Some(31.0), None, "Over 10 times the strict traffic would fit."),
             (None, None, "For more throughput, add prefill engines."),
         ] {
-            assert_eq!(Capacity::merge([model(prefill, decode)], false)[0].line, format!("{busy}{outlook}"));
+            assert_eq!(Capacity::merge([model(prefill, decode)], &BTreeMap::new())[0].line, format!("{busy}{outlook}"));
         }
     }
 
     #[test]
-    fn spare_capacity_is_qualified_while_targets_are_missed() {
-        let spare = Capacity::merge([model(Some(6.0), Some(9.0))], true).remove(0);
-        assert!(spare.line.ends_with("once the cause of the present misses is removed."), "{}", spare.line);
-        let short = Capacity::merge([model(Some(0.8), Some(9.0))], true).remove(0);
-        assert!(short.line.ends_with("add prefill engines, or use faster ones."), "{}", short.line);
+    fn misses_that_show_a_shortage_overrule_the_estimate() {
+        for (missing, cause, ending, growth) in [
+            ("m", MissCause::PrefillWait, "targets; add prefill engines, or use faster ones.", [1.0, 9.0]),
+            ("m", MissCause::DecodeWait, "targets; add decode engines, or use faster ones.", [6.0, 1.0]),
+            ("m", MissCause::Path, "The present misses have another cause than the load.", [6.0, 9.0]),
+            ("other", MissCause::DecodeWait, "would fit; beyond that, add prefill engines.", [6.0, 9.0]),
+        ] {
+            let it = Capacity::merge([model(Some(6.0), Some(9.0))], &[(missing.to_owned(), cause)].into()).remove(0);
+            assert!(it.line.ends_with(ending), "{}", it.line);
+            assert_eq!(Vec::from_iter(it.roles.iter().filter_map(|role| role.growth)), growth);
+        }
     }
 
     #[test]
     fn several_gateways_give_one_line() {
-        let all = Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)], false);
+        let all =
+            Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)], &BTreeMap::new());
         assert_eq!(Vec::from_iter(all.iter().map(|it| it.roles[0].growth)), [Some(2.0)]);
     }
 }

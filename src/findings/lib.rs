@@ -21,6 +21,7 @@ mod order;
 mod overview;
 pub mod pairs;
 mod paths;
+pub mod recent_misses;
 mod refusals;
 mod registry;
 mod report;

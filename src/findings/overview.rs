@@ -151,7 +151,8 @@ impl Overview {
         mesh.is_watching = !coverage.is_empty() && coverage.iter().all(|it| it.is_watching);
         mesh.attainment = Attainment::merge(reports.values().flat_map(|report| report.attainment.clone()));
         let model_uses = reports.values().flat_map(|report| report.model_uses.clone());
-        mesh.capacity = Capacity::merge(model_uses, mesh.attainment.iter().any(|class| class.diagnosis().is_some()));
+        let miss_causes = reports.values().flat_map(|report| report.miss_causes.clone()).collect();
+        mesh.capacity = Capacity::merge(model_uses, &miss_causes);
         mesh.findings = Findings::of(&mesh, &reports, &drained);
         // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
         // would also report these engines as down.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seam_cores::nics::Nic;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_router::{Coverage, ModelUse};
+use seam_router::{Coverage, MissCause, ModelUse};
 use seam_types::api::{EngineLine, Unready};
 use seam_types::diagnosis::Diagnosis;
 use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reason, RequestId, WorkloadName};
@@ -80,6 +80,8 @@ pub struct Report {
     /// The gateway's classes that have had judged requests in the last hour.
     pub attainment: Vec<Attainment>,
     pub model_uses: Vec<ModelUse>,
+    /// The commonest cause for each base model whose strict requests are missing their targets at this gateway.
+    pub miss_causes: BTreeMap<String, MissCause>,
 }
 
 impl Report {

@@ -319,7 +319,12 @@ impl Accounting {
         let metrics = &self.gateway.cores.metrics;
         request.judgement = Judgement::of(request, self.class.targets, is_strict, self.has_choices);
         if let Some(judgement) = request.judgement {
-            self.gateway.log.count_judgement(self.gateway.cores.clock.now().mono, &request.workload, judgement);
+            let log = &self.gateway.log;
+            let now = self.gateway.cores.clock.now().mono;
+            log.count_judgement(now, &request.workload, judgement);
+            if is_strict {
+                log.recent_misses().count(now, &request.workload, self.model.clone(), judgement);
+            }
             if let Some(cause) = judgement.cause {
                 metrics.gateway_missed(&request.workload, cause);
             }

@@ -9,6 +9,7 @@ use seam_config::Config;
 use seam_findings::attainment::{Attainment, Goal, Judgements};
 use seam_findings::failures::{Failures, LastFailure};
 use seam_findings::pairs::TransferTimes;
+use seam_findings::recent_misses::RecentMisses;
 use seam_findings::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
 use seam_router::{Attempt, Finding, Judgement, Part, RequestRecord, is_id_of};
 use seam_types::core::Mono;
@@ -42,6 +43,7 @@ pub struct Log {
     window: Mutex<Window>,
     series: Mutex<Series>,
     judgements: Mutex<Judgements>,
+    recent_misses: Mutex<RecentMisses>,
 }
 
 impl Log {
@@ -141,6 +143,10 @@ impl Log {
 
     pub(super) fn count_judgement(&self, now: Mono, class: &WorkloadName, judgement: Judgement) {
         self.judgements.lock().unwrap_or_else(PoisonError::into_inner).count(now.ms_since(Mono(0)), class, judgement);
+    }
+
+    pub(crate) fn recent_misses(&self) -> MutexGuard<'_, RecentMisses> {
+        self.recent_misses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The attainment of the classes that are strict or have a target.

@@ -123,6 +123,8 @@ fn times(request: &RequestRecord) -> Option<String> {
             _ => "was very late",
         };
         text += &format!("; it {miss} because of {}", cause.words());
+    } else if request.judgement.is_some_and(|it| it.is_incomplete) {
+        text += "; it was not streamed, so it is unknown whether it met its targets";
     }
     Some(text)
 }

@@ -329,7 +329,7 @@ impl Pick<'_> {
         let endpoint = self.endpoint;
         write!(text, "lowest cost of {}: {}, with ", self.candidates, self.cost)?;
         if self.purpose != Purpose::Prefill {
-            write!(text, "{} requests, ", endpoint.batch_size())?;
+            write!(text, "a batch of {}, ", endpoint.batch_size())?;
         }
         if !matches!(self.purpose, Purpose::Decode { .. }) {
             write!(

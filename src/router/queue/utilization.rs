@@ -14,6 +14,11 @@ use crate::engines::{ByStrictness, Endpoint, EngineRole, Engines};
 
 /// The time constant of the moving averages, in milliseconds.
 const SMOOTHING_MS: f64 = 20_000.0;
+/// When clients return after this many milliseconds without requests, the averages forget the pause. They would otherwise
+/// overstate the spare capacity for a minute.
+const PAUSE_MS: u64 = 30_000;
+/// The averages then begin with this time constant, so that a single prompt does not look like a full load.
+const FIRST_SMOOTHING_MS: f64 = 2_000.0;
 /// A model that is less busy than this in every role counts as idle.
 const IDLE: f64 = 0.005;
 /// The step time's slope is fitted only if the variance of the batch size is at least this.
@@ -52,6 +57,8 @@ pub(super) struct RoleLoad {
     own_prompts_us: ByStrictness,
     own_responses: ByStrictness,
     steps: StepSums,
+    /// The first and the last sample with requests of this gateway, since the last pause.
+    in_use: Option<(Mono, Mono)>,
 }
 
 /// The sums for a straight line through the ranks' batch sizes and step times.
@@ -102,6 +109,18 @@ impl RoleLoad {
         self.own_responses.all += own.all;
         if let Some(ms) = rank.load.token_time_ms {
             self.steps.add(f64::from(rank.load.running.max(1)), ms);
+        }
+    }
+
+    /// The time constant for this sample. While it grows with the time in use, the averages are plain means.
+    fn advance_smoothing_ms(&mut self, now: Mono, sample: &Self) -> f64 {
+        if sample.own_prompts_us.all > 0.0 || sample.own_responses.all > 0.0 {
+            let unbroken = self.in_use.filter(|(_, last)| now.ms_since(*last) < PAUSE_MS);
+            self.in_use = Some((unbroken.map_or(now, |(first, _)| first), now));
+        }
+        match self.in_use {
+            Some((first, _)) => SMOOTHING_MS.min(FIRST_SMOOTHING_MS + now.ms_since(first) as f64),
+            None => SMOOTHING_MS,
         }
     }
 
@@ -165,10 +184,11 @@ impl DemandMeter {
     /// Adds a sample to the moving averages.
     pub(super) fn smooth_loads(&mut self, now: Mono, samples: BTreeMap<(String, EngineRole), RoleLoad>) {
         let elapsed_ms = self.sampled_at.map_or(0, |at| now.ms_since(at)) as f64;
-        let weight = elapsed_ms / (elapsed_ms + SMOOTHING_MS);
         self.loads.retain(|key, _| samples.contains_key(key));
         for (key, sample) in samples {
-            self.loads.entry(key).or_default().move_toward(&sample, weight);
+            let load = self.loads.entry(key).or_default();
+            let smoothing_ms = load.advance_smoothing_ms(now, &sample);
+            load.move_toward(&sample, elapsed_ms / (elapsed_ms + smoothing_ms));
         }
     }
 
@@ -223,6 +243,26 @@ mod tests {
         assert_eq!((beside.busy, beside.strict), (1.0, 0.25));
         assert!((2.0..alone.growth.unwrap()).contains(&beside.growth.unwrap()), "{alone:?} {beside:?}");
         assert_eq!(load.role_use(EngineRole::Prefill, None, 0.01), RoleUse { growth: None, ..beside });
+    }
+
+    #[test]
+    fn a_load_that_begins_after_a_pause_is_known_within_ten_seconds() {
+        let key = ("m".to_owned(), EngineRole::Prefill);
+        let idle = RoleLoad { ranks: 2.0, ..RoleLoad::default() };
+        let half = RoleLoad { computing: 1.0, own_prompts_us: ByStrictness { strict: 1.0, all: 1.0 }, ..idle };
+        let mut meter = DemandMeter::default();
+        let mut ms = 0;
+        for _ in 0..2 {
+            for (sample, samples) in [(idle, 400), (half, 40)] {
+                for _ in 0..samples {
+                    ms += 250;
+                    meter.smooth_loads(Mono(ms), [(key.clone(), sample)].into());
+                    meter.sampled_at = Some(Mono(ms));
+                }
+            }
+            let busy = meter.loads[&key].role_use(EngineRole::Prefill, None, 0.01).busy;
+            assert!((0.4..=0.5).contains(&busy), "{busy}");
+        }
     }
 
     #[test]

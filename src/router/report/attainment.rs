@@ -146,10 +146,9 @@ impl Judgement {
         if ttft_ms.or(tpot_ms).is_none() || has_left && ttft_ms.is_none_or(|limit_ms| total_ms <= limit_ms) {
             return None;
         }
-        let StageTimes { receive, queue, retry, slices, prefill, .. } = request.stage_ms;
         // A prefill leg that awaits its transfer can end long after the first token.
-        let prefill = if request.has_transfer_in_prefill() { None } else { prefill };
-        let earliest_ms: f64 = [receive, queue, retry, slices, prefill].into_iter().flatten().sum();
+        let prefill = if request.has_transfer_in_prefill() { None } else { request.stage_ms.prefill };
+        let earliest_ms = before_decode_ms(&StageTimes { prefill, ..request.stage_ms });
         let mut judgement = Self { is_unstreamed: true, ..Self::default() };
         match ttft_ms {
             Some(limit_ms) if total_ms <= limit_ms => judgement.met_ttft = Some(true),
@@ -180,7 +179,8 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
     let stages = &request.stage_ms;
     let prompt_ms = stages.slices.unwrap_or(0.0) + stages.prefill.unwrap_or(0.0);
     let own_ms = compute_ms.unwrap_or(0.0).min(prompt_ms);
-    if own_ms >= LONG_PROMPT_SHARE * limit_ms {
+    // A prompt that is late anyway yields to others, so some wait follows from its length. A very long wait does not.
+    if own_ms >= LONG_PROMPT_SHARE * limit_ms && before_decode_ms(stages) <= late_after_ms(own_ms) {
         return MissCause::LongPrompt;
     }
     let is_short_on_decode = request.why == Some(NotSplit::Short);
@@ -219,6 +219,10 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
         }
     }
     longest.0
+}
+
+fn before_decode_ms(stages: &StageTimes) -> f64 {
+    [stages.receive, stages.queue, stages.retry, stages.slices, stages.prefill].into_iter().flatten().sum()
 }
 
 #[cfg(test)]
@@ -348,6 +352,16 @@ mod tests {
                 StageTimes { queue: long, ..usual },
                 Congestion { queued_for: Some(EngineRole::Decode), ..idle },
                 DecodeWait,
+            ),
+            (
+                StageTimes { queue: Some(1_500.0), prefill: long, ..usual },
+                Congestion { compute_ms: Some(500.0), ..idle },
+                LongPrompt,
+            ),
+            (
+                StageTimes { queue: Some(5_000.0), prefill: long, ..usual },
+                Congestion { compute_ms: Some(500.0), ..idle },
+                PrefillWait,
             ),
             (StageTimes { transfer: long, ..usual }, idle, Path),
             (

@@ -149,7 +149,8 @@ impl Fault {
             Symptom::UnusedConnectors { .. } => "to split requests, list them with --prefill and --decode",
             Symptom::LatencyLimitUnmet => "raise the class's latency_sla, or set its on_no_admissible to least_bad",
             Symptom::Note { advice, .. } => advice,
-            Symptom::Impaired | Symptom::LimitsTooFine { .. } | Symptom::Unknown => "",
+            Symptom::LimitsTooFine { .. } => "raise their jitter_limit, or accept that shorter stalls go unseen",
+            Symptom::Impaired | Symptom::Unknown => "",
         };
         advice.to_owned()
     }

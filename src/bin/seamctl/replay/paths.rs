@@ -106,7 +106,7 @@ pub(super) fn request_text(request: &ComparedRequest) -> String {
         }
         Some(_) => {}
     }
-    text += "The first choice of each policy:\n";
+    text += "The first choice of each policy, and what was known of that KV path then:\n";
     text.extend(choices.iter().map(|choice| format!("  {}: {}\n", choice.chooser, choice_text(choice))));
     printable(&text)
 }
