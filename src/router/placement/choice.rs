@@ -236,8 +236,9 @@ impl<'a> Placer<'a> {
         let local_us = local.cost.total_us();
         let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };
         let is_spread = matches!(prefill.prefix_use, Some(PrefixUse::Spread { .. }));
-        (local_us + margin_us < split_us && !is_spread)
-            .then_some(((local_us / 1_000, split_us / 1_000), prefill.prefix_use))
+        // A decode engine with more of the prompt has served this conversation. Its turns are no other users of the prefix.
+        let prefix_use = prefill.prefix_use.filter(|_| local.cached_tokens <= prefill.cached_tokens);
+        (local_us + margin_us < split_us && !is_spread).then_some(((local_us / 1_000, split_us / 1_000), prefix_use))
     }
 }
 

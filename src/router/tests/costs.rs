@@ -120,6 +120,18 @@ fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
 }
 
 #[test]
+fn a_conversation_stays_on_its_decode_engine_however_busy_its_prefill_engine_is() {
+    let mut gateway = by_cost(two_pairs());
+    first_turn(&mut gateway);
+    gateway.change("p1", |status| status.draining = true);
+    gateway.begin(&runs(&[('z', 30_000)]), "prefill p0");
+    gateway.change("p1", |status| status.draining = false);
+    for turn in 1..8 {
+        assert_eq!(gateway.serve(&runs(&[('a', 10_000), ('b', 300 * turn)]), 30), "aggregated d0", "turn {turn}");
+    }
+}
+
+#[test]
 fn a_mostly_cached_turn_is_split_if_it_would_stall_many_streams() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);

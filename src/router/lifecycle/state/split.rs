@@ -39,9 +39,13 @@ impl RequestState {
         let local =
             self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.excluded.decode));
         if let Some((costs, prefix_use)) = local.flatten() {
-            self.local_costs = Some(costs);
-            fleet.record_prefix_use(prefix_use);
-            return self.aggregate(fleet, NotSplit::Short);
+            let is_first_pass = self.local_costs.replace(costs).is_none();
+            let step = self.aggregate(fleet, NotSplit::Short);
+            // Count the wait last, and only once. The request would otherwise make its own prefix hot, and leave it.
+            if is_first_pass {
+                fleet.record_prefix_use(prefix_use);
+            }
+            return step;
         }
         let excluded = self.excluded_prefills(fleet);
         let best = fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded);
