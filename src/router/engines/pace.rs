@@ -193,7 +193,9 @@ impl Pace {
     fn ratio_to(&self, now: Mono, median_us: f64) -> f64 {
         let times = self.current_times_us(now);
         let [fastest_us, current_us, ..] = times[..] else { return 1.0 };
-        let is_slow = fastest_us > median_us * MIN_RATIO;
+        // The newest sample counts whatever its size, because an endpoint that seems slow gets only short prompts.
+        let newest_us = self.samples.front().map_or(fastest_us, |it| it.us(0) / it.tokens as f64);
+        let is_slow = fastest_us.min(newest_us) > median_us * MIN_RATIO;
         let is_fast = times.get(times.len() / 2).is_some_and(|us| *us < median_us / MIN_RATIO);
         if is_slow || is_fast { current_us / median_us } else { 1.0 }
     }
@@ -216,6 +218,13 @@ mod tests {
         let times_ms = [100, 400, 400, 400, 400, 400, 400].map(|ms| (2_500, ms));
         assert_eq!(ratio_after(&times_ms[..6]), 1.0);
         assert_eq!(ratio_after(&times_ms), 4.0);
+    }
+
+    #[test]
+    fn a_short_prompt_at_the_usual_pace_ends_a_slowdown() {
+        let slow = [(2_500, 400); 6];
+        assert_eq!(ratio_after(&[&slow[..], &[(1_200, 60)]].concat()), 1.0);
+        assert_eq!(ratio_after(&[&slow[..], &[(1_200, 200)]].concat()), 4.0);
     }
 
     #[test]
