@@ -1,7 +1,6 @@
 //! Reports the outcomes of transfers. An overdue transfer is reported while it is still in flight, and the report is
 //! revised when it ends.
 
-use seam_cores::lateness::WORK_FACTOR;
 use seam_types::core::Mono;
 
 use super::inquiries::Question;
@@ -155,9 +154,7 @@ impl Transfers {
     }
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
-        // The polls show a step only after it has ended, so more long steps may have followed those that are known.
-        let may_be_steps = WORK_FACTOR * transfer.long_steps_ms() >= late.took.as_millis() as u64;
-        late.is_confirmed &= late.is_lost() || !self.is_starved() && !may_be_steps;
+        late.is_confirmed &= late.is_lost() || !self.is_starved();
         self.check_for_blocker(transfer.since.plus(late.took), transfer);
         let outcome = match transfer.late() {
             None => Outcome::Late(late),

@@ -40,9 +40,10 @@ fn a_transfer_that_has_waited_for_long_steps_does_not_count_against_its_path() {
 fn an_engine_that_keeps_pausing_is_named_and_avoided_and_makes_no_sender_suspect() {
     let mut lab = Lab::warm(by_cost());
     lab.report_pauses("d0");
-    lab.set(">d0", USUAL_MS + 400);
+    // The transfer meets two pauses in a row.
+    lab.set(">d0", USUAL_MS + 2 * 400);
     lab.begin_over(("p0", "d0"), BATCH, true);
-    for _ in 0..40 {
+    for _ in 0..80 {
         lab.run(STEP_MS);
         assert!(lab.is_all_clear());
     }
