@@ -1,5 +1,7 @@
 //! Turns successive polls of an engine into its status, rank by rank.
 
+use std::collections::BTreeMap;
+
 use seam_types::core::{Mono, Now};
 
 use super::rates::{self, RecentRates};
@@ -172,9 +174,10 @@ impl StatusTracker {
 
     /// Stores the model list. Engines set `created` to the time of each request, so the first value seen is kept.
     fn set_models(&mut self, mut models: Vec<Model>) {
+        let known: BTreeMap<&str, u64> = self.status.models.iter().map(|it| (it.id.as_str(), it.created)).collect();
         for model in &mut models {
-            if let Some(known) = self.status.models.iter().find(|known| known.id == model.id) {
-                model.created = known.created;
+            if let Some(created) = known.get(model.id.as_str()) {
+                model.created = *created;
             }
         }
         self.status.models = models;

@@ -220,3 +220,19 @@ async fn an_entry_for_all_engines_reaches_each_of_its_model_and_hides_no_failure
     }
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn thousands_of_adapters_are_listed_and_the_engines_status_names_the_limit() {
+    let mut entries = vec![json!({"id": "m"})];
+    entries.extend((1..=10_000).map(|number| json!({"id": format!("a{number}"), "parent": "m"})));
+    let list = json!({"data": entries}).to_string();
+    let (address, _server) = listen(Router::new().route("/v1/models", get(move || ready(list.clone())))).await;
+    let gateway = Host::pool_with(&[&format!("http://{address}")], &[]).await;
+    let call = async |target: &str| call_with_key(&gateway.url(), Method::GET, target, "").await.unwrap();
+    assert_eq!(call("/v1/models").await.json()["data"].as_array().unwrap().len(), 10_000);
+    assert_eq!(call("/v1/models/a9999").await.json()["parent"], "m");
+    assert_eq!(call("/v1/models/a10000").await.status, 404);
+    let detail = gateway.engines().await[0].detail.clone();
+    assert!(detail.contains("it lists 10001 models and adapters, but Seam reads only the first 10000"), "{detail}");
+    gateway.ends().await;
+}

@@ -2,7 +2,7 @@
 
 use hyper::StatusCode;
 use seam_engines::adapter::{MODELS_ROUTE, Mode};
-use seam_engines::{EngineKind, Health, Model, parse_models};
+use seam_engines::{EngineKind, Health, ModelList, parse_models};
 
 use super::client::{StatusClient, StatusError};
 use crate::clock::wall_ms;
@@ -96,14 +96,14 @@ pub(super) fn is_missing(error: &StatusError) -> bool {
 }
 
 /// Lists the models. All kinds serve this route in OpenAI's form.
-pub async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>, StatusError> {
+pub async fn list_models(client: &StatusClient<'_>) -> Result<ModelList, StatusError> {
     let body = client.get(MODELS_ROUTE).await?;
     let malformed = |why| StatusError::Malformed(format!("{}{MODELS_ROUTE}", client.base_url), why);
     parse_models(&body, wall_ms() / 1_000).map_err(malformed)
 }
 
 /// Derives an engine's health from the request for its model list, for engines that have no other usable health check.
-pub(super) async fn health_by_models(client: &StatusClient<'_>, models: &Result<Vec<Model>, StatusError>) -> Health {
+pub(super) async fn health_by_models(client: &StatusClient<'_>, models: &Result<ModelList, StatusError>) -> Health {
     match models {
         // Treat 401 and 429 as healthy, because a server that asks for a key or limits the rate of polls is running.
         Ok(_) | Err(StatusError::Unauthorized(_) | StatusError::Status(_, StatusCode::TOO_MANY_REQUESTS)) => {

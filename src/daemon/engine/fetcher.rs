@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seam_config::EngineSpec;
 use seam_engines::adapter::{MODELS_ROUTE, Mode, Settings};
-use seam_engines::{Credentials, EngineKind, Health, Incarnation, Model, Poll};
+use seam_engines::{Credentials, EngineKind, Health, Incarnation, Model, ModelList, Poll};
 use seam_io::net::http_origin;
 use seam_router::EngineRole;
 use seam_types::model::Role;
@@ -35,6 +35,8 @@ pub(super) struct Fetcher {
     pub(super) listed_ranks: Vec<(u32, String)>,
     /// Why the last fetch could not list the models.
     pub(super) models_error: Option<String>,
+    /// Set if the last list of models was longer than the limit.
+    pub(super) models_warning: Option<String>,
     /// Whether the engine requires an API key to list its models, and no key is configured.
     pub(super) hides_models: bool,
     pub(super) lacks_model_list: bool,
@@ -219,7 +221,7 @@ impl Fetcher {
         &mut self,
         kind: EngineKind,
         credentials: &Credentials,
-        listed: Result<Vec<Model>, StatusError>,
+        listed: Result<ModelList, StatusError>,
     ) -> Option<Vec<Model>> {
         self.models_error = listed.as_ref().err().map(ToString::to_string);
         // `hides_models` makes the gateway list the models with a client's key. Do not set it for an untrusted engine,
@@ -228,7 +230,9 @@ impl Fetcher {
         if !listed.as_ref().is_err_and(StatusError::is_late) {
             self.lacks_model_list = listed.as_ref().is_err_and(is_missing);
         }
-        let mut models = listed.ok()?;
+        let list = listed.ok()?;
+        self.models_warning = list.warning();
+        let mut models = list.models;
         models.iter_mut().for_each(kind.adapter().normalize_model);
         self.served_names.extend(&mut models, kind.adapter(), self.incarnation);
         Some(models)

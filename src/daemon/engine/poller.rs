@@ -388,9 +388,10 @@ impl Poller {
         status.has_default_timeout = spec.entry.has_default_timeout();
     }
 
-    /// The problem to show for an engine that is up: no model list, an unsupported version, or unreadable load.
+    /// The problem to show for an engine that is up: no model list, an unsupported version, unreadable load, or too
+    /// many models.
     fn problem(&self, status: &EngineStatus) -> Option<String> {
-        let Fetcher { kind, settings, models_error, load_error, .. } = &self.fetcher;
+        let Fetcher { kind, settings, models_error, models_warning, load_error, .. } = &self.fetcher;
         let too_old = kind.zip(settings.version()).and_then(|(kind, version)| {
             let name = kind.as_str();
             let oldest = kind.adapter().oldest_version;
@@ -415,7 +416,7 @@ impl Poller {
                 error.clone()
             }
         });
-        no_models.or(too_old).or_else(no_load)
+        no_models.or(too_old).or_else(no_load).or_else(|| models_warning.clone())
     }
 }
 

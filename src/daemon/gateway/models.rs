@@ -1,5 +1,6 @@
 //! `GET /v1/models`: the models of all engines.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -70,9 +71,14 @@ async fn add_hidden(request: &PassThrough<'_>, models: &mut Vec<Model>) -> Optio
         router.read(|fleet, _| fleet.engines.engines_with_hidden_models().take(MAX_ASKED).cloned().collect());
     let responses = join_all(engines.iter().map(|engine| request.send(engine, MODELS_ROUTE))).await;
     let (lists, refusals): (Vec<_>, Vec<_>) = responses.into_iter().flatten().partition(|it| it.status().is_success());
-    for model in lists.iter().filter_map(|list| parse_models(list.body(), wall_ms() / 1_000).ok()).flatten() {
-        if models.iter().all(|known| known.id != model.id) {
-            models.push(model);
+    if !lists.is_empty() {
+        let mut known: HashSet<String> = models.iter().map(|model| model.id.clone()).collect();
+        for response in &lists {
+            for model in parse_models(response.body(), wall_ms() / 1_000).unwrap_or_default().models {
+                if known.insert(model.id.clone()) {
+                    models.push(model);
+                }
+            }
         }
     }
     refusals.into_iter().next().map(call::to_client)

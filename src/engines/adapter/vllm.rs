@@ -93,7 +93,7 @@ fn detect(responses: &Responses) -> Option<Mode> {
     let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
     // A `/version` route alone does not identify vLLM, because TensorRT-LLM has one too. TensorRT-LLM can be told apart
     // by the owner in its model list.
-    let models = parse_models(responses.body(MODELS_ROUTE).unwrap_or_default(), 0).unwrap_or_default();
+    let models = parse_models(responses.body(MODELS_ROUTE).unwrap_or_default(), 0).unwrap_or_default().models;
     let has_other_owner = models.iter().any(|it| !it.owned_by.is_empty() && !OWNERS.contains(&it.owned_by.as_str()));
     (has_version && !has_other_owner || !parse_metrics(&responses.text("/metrics")).0.is_empty())
         .then_some(Mode::Unreported)

@@ -14,6 +14,7 @@
 //! A new report from an agent ends the orphan state. Only a proven orphan can have the state `Up`, so endpoint selection
 //! needs no separate check.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use seam_engines::{EngineStatus, Incarnation, State};
@@ -326,6 +327,7 @@ impl Engines {
                 engine.abandon(now, "the engine now serves other models");
             }
             Proof::Shown { incarnation, models, poll } => {
+                let models = BTreeSet::from_iter(models);
                 engine.status.models.retain(|model| model.parent.is_none() || models.contains(&model.id));
                 engine.status.incarnation = incarnation;
                 let status = poll.and_then(|poll| engine.status_after(*poll));

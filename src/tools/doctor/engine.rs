@@ -241,8 +241,11 @@ impl Checker {
     async fn models(&self, url: &EngineUrl) -> Finding {
         const WHAT: &str = "engine models";
         match list_models(&self.client(url)).await {
-            Ok(models) if !models.is_empty() => {
-                let names: Vec<&str> = models.iter().map(|model| model.id.as_str()).take(5).collect();
+            Ok(list) if let Some(warning) = list.warning() => {
+                Finding::warn(WHAT, warning, "spread the adapters over more engines")
+            }
+            Ok(list) if !list.models.is_empty() => {
+                let names: Vec<&str> = list.models.iter().map(|model| model.id.as_str()).take(5).collect();
                 Finding::ok(WHAT, names.join(", "))
             }
             Ok(_) => Finding::warn(WHAT, "the engine lists no models", "see the engine's log"),

@@ -18,6 +18,8 @@ use super::stats::{MeshStats, TrafficKind};
 pub(super) const MAX_REQUEST_BYTES: usize = 256 * 1024;
 /// Maximum bytes of one response: enough for a decision with a thousand candidates.
 pub(super) const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum bytes of one response in a stream: enough for the report of a host whose engines list 10,000 adapters each.
+const MAX_STREAMED_BYTES: usize = 64 * 1024 * 1024;
 /// Responses buffered for a slow client.
 const MAX_UNSENT: usize = 4;
 
@@ -51,7 +53,7 @@ impl Responses {
 
     /// The next response, or `None` at the end of the stream or after a five-second timeout.
     pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
-        let response = read_bytes(&mut self.receive, MAX_RESPONSE_BYTES).await;
+        let response = read_bytes(&mut self.receive, MAX_STREAMED_BYTES).await;
         let response =
             response.inspect_err(|error| tracing::debug!(node = %self.from, %error, "response stream ended")).ok()?;
         self.stats.received(TrafficKind::Question, response.len());
