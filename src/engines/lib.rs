@@ -44,7 +44,7 @@ pub use incarnation::Incarnation;
 pub use long_steps::Pauses;
 pub use metrics::{EngineMetrics, Fetches, Prefills, TransferFailures};
 pub use models::parse_models;
-pub use models::{AdapterSlots, Model, ModelList};
+pub use models::{AdapterSlots, ListSummary, Model, ModelList};
 pub use pairing::REVISION;
 pub use pairing::{Facts, Pairing};
 pub use priority::Priority;

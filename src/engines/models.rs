@@ -1,5 +1,6 @@
 //! The models and adapters that an engine lists on `/v1/models`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
@@ -31,11 +32,34 @@ pub struct Model {
 }
 
 impl Model {
-    /// Whether this is the adapter that a request selects with this `lora_path`. Engines that read the field list their
-    /// adapters as `model:adapter`.
-    pub fn is_selected_by(&self, lora_path: &str) -> bool {
-        let own = self.parent.as_deref().and_then(|parent| self.id.strip_prefix(parent)?.strip_prefix(':'));
-        own == Some(lora_path)
+    /// The `lora_path` with which a request selects this adapter. Engines that read the field list their adapters as
+    /// `model:adapter`.
+    pub fn lora_path(&self) -> Option<&str> {
+        self.id.strip_prefix(self.parent.as_deref()?)?.strip_prefix(':')
+    }
+}
+
+/// What a list of models reveals about its server.
+#[derive(Debug, Default)]
+pub struct ListSummary {
+    /// The number of models that are not adapters.
+    pub(crate) base_models: usize,
+    /// The distinct values of `owned_by`.
+    pub(crate) owners: BTreeSet<String>,
+}
+
+impl ListSummary {
+    pub fn of(models: &[Model]) -> Self {
+        let mut summary = Self::default();
+        for model in models {
+            if model.parent.is_none() {
+                summary.base_models += 1;
+            }
+            if !summary.owners.contains(&model.owned_by) {
+                summary.owners.insert(model.owned_by.clone());
+            }
+        }
+        summary
     }
 }
 

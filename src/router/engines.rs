@@ -19,6 +19,7 @@ mod engine_queue;
 mod lockstep;
 mod median;
 mod membership;
+mod model_index;
 mod models;
 mod note_exchange;
 mod notes;

@@ -4,7 +4,7 @@
 //! old name.
 
 use seam_engines::adapter::Adapter;
-use seam_engines::{Incarnation, Model};
+use seam_engines::{Incarnation, ListSummary, Model};
 
 /// The limit on the names of one process. A trainer may rename the model at every step.
 const MAX_NAMES: usize = 16;
@@ -25,7 +25,8 @@ impl ServedNames {
         // Forget the earlier names if the engine validates model names, because it then rejects any name that it no
         // longer lists. Such an engine is recognised by `may_have_model`, which is true if an unlisted name is safe to
         // send: the engine would respond with 404 instead of serving another model.
-        self.models.retain(|known| !(adapter.may_have_model)(&known.id, listed));
+        let summary = ListSummary::of(listed);
+        self.models.retain(|known| !(adapter.may_have_model)(&known.id, &summary));
         let Some(current) = listed.iter().find(|model| model.parent.is_none()).cloned() else { return };
         if self.models.iter().all(|known| known.id != current.id) {
             self.models.push(current.clone());

@@ -29,7 +29,13 @@ struct Entry {
 
 /// OpenAI's list of models, or the one model `id`.
 pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap) -> Result<Response, GatewayError> {
-    let mut models = gateway.cores.router.read(|fleet, _| fleet.engines.models(fleet.now));
+    let (mut models, lists_models) = gateway.cores.router.read(|fleet, _| {
+        let models = match id {
+            Some(id) => Vec::from_iter(fleet.engines.model(fleet.now, id)),
+            None => fleet.engines.models(fleet.now),
+        };
+        (models, fleet.engines.lists_models(fleet.now))
+    });
     // Without keys of its own, the gateway lets engines check the client's key.
     if gateway.handle.access().keys.is_none() {
         let request = PassThrough { gateway, method: Method::GET, headers, is_authenticated: false, timeout: TIMEOUT };
@@ -37,6 +43,7 @@ pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap
             return Ok(refusal);
         }
         if let Some(refusal) = add_hidden(&request, &mut models).await
+            && !lists_models
             && models.is_empty()
         {
             return Ok(refusal);

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use seam_types::model::Role;
 
 use crate::aborts::AbortSigns;
-use crate::{AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
+use crate::{
+    AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, ListSummary, Model, Priority, Version,
+};
 
 /// Advice to change an engine's flags. The variant says under which condition the advice is given.
 pub enum WantedFlag {
@@ -30,7 +32,7 @@ pub struct Adapter {
     pub(super) split_limits: &'static [(Feature, Option<Version>)],
     /// Whether a request for the named model may be sent to an engine that lists only the given other models. This is
     /// safe if the engine will either load the model or respond with 404, and never substitute a different model.
-    pub may_have_model: fn(&str, &[Model]) -> bool,
+    pub may_have_model: fn(&str, &ListSummary) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub crash_message: Option<&'static str>,
     /// Set if a decode engine that rejects a request is known to tell the prefill engine to free the request's KV

@@ -5,7 +5,7 @@
 //! adds no fields to them.
 
 use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams, vllm};
-use crate::{Model, Version, parse_models};
+use crate::{ListSummary, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "openai",
@@ -60,7 +60,8 @@ const OLLAMA_OWNER: &str = "library";
 
 /// Whether a server that lists these models rejects unknown model names. A server with several base models has to check
 /// the name in order to select a model, whereas a server with a single model may ignore it.
-fn validates_names(listed: &[Model]) -> bool {
-    listed.iter().filter(|model| model.parent.is_none()).count() > 1
-        || listed.iter().any(|model| model.owned_by == OLLAMA_OWNER || vllm::OWNERS.contains(&model.owned_by.as_str()))
+fn validates_names(listed: &ListSummary) -> bool {
+    listed.base_models > 1
+        || listed.owners.contains(OLLAMA_OWNER)
+        || vllm::OWNERS.iter().any(|owner| listed.owners.contains(*owner))
 }

@@ -52,11 +52,18 @@ pub struct Adapters {
     in_use: Vec<Adapter>,
 }
 
-impl Adapters {
-    pub(super) fn report(&mut self, now: Mono, status: &EngineStatus) {
+/// What an engine's status says about its adapters. It applies to each of the engine's ranks.
+pub(super) struct AdapterReport {
+    slots: Slots,
+    /// The keys of the listed adapters that are in use.
+    in_use: Vec<u64>,
+}
+
+impl AdapterReport {
+    pub(super) fn of(status: &EngineStatus) -> Self {
         let listed = || status.models.iter().filter(|model| model.parent.is_some());
         let reported = status.adapter_slots.as_ref().filter(|slots| slots.count > 0);
-        self.slots = match reported.map(|slots| (slots.count as usize, slots.includes_base)) {
+        let slots = match reported.map(|slots| (slots.count as usize, slots.includes_base)) {
             Some((count, includes_base)) if listed().count() + usize::from(includes_base) > count => {
                 Slots::Scarce { count, includes_base }
             }
@@ -65,9 +72,17 @@ impl Adapters {
         };
         let names = reported.into_iter().flat_map(|slots| &slots.in_use);
         let names = names.filter(|name| listed().any(|model| model.id == **name));
-        let keys = Vec::from_iter(names.map(|name| key_of(name.as_bytes())));
-        self.in_use.retain(|adapter| !adapter.requests.is_empty() || keys.contains(&adapter.key));
-        keys.into_iter().for_each(|key| _ = self.enter(now, key));
+        Self { slots, in_use: names.map(|name| key_of(name.as_bytes())).collect() }
+    }
+}
+
+impl Adapters {
+    pub(super) fn report(&mut self, now: Mono, report: &AdapterReport) {
+        self.slots = report.slots;
+        self.in_use.retain(|adapter| !adapter.requests.is_empty() || report.in_use.contains(&adapter.key));
+        for key in &report.in_use {
+            self.enter(now, *key);
+        }
     }
 
     /// Counts the request with this sequence number. Returns whether it has to wait for a slot.

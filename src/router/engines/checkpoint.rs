@@ -7,7 +7,7 @@
 use seam_engines::{EngineStatus, Model, REVISION};
 use serde::{Deserialize, Serialize};
 
-use crate::request::{RequestProfile, key_of};
+use crate::request::key_of;
 
 /// The hashes of everything that identifies the weights with which an engine serves a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,13 +34,9 @@ impl Checkpoint {
         }
     }
 
-    /// The checkpoint with the request's adapter, as an engine with these models has it.
+    /// The checkpoint with a request's adapter, which is `None` if the engine does not list it.
     #[inline]
-    pub(super) fn with_adapter(self, demand: &RequestProfile, models: &[Model]) -> Self {
-        if demand.adapter.is_none() {
-            return self;
-        }
-        let adapter = models.iter().find(|model| Some(model.id.as_str()) == demand.model.as_deref());
+    pub(super) fn with_adapter(self, adapter: Option<&Model>) -> Self {
         Self { adapter_path: adapter.and_then(adapter_path), ..self }
     }
 

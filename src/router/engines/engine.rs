@@ -12,6 +12,7 @@ use super::agent_pause::Pause;
 use super::checkpoint::Checkpoint;
 use super::configured::Configured;
 use super::endpoint::Endpoint;
+use super::model_index::ModelIndex;
 use super::target::{Contact, EndpointId, EngineId};
 use crate::request::{Lookup, RequestProfile, Route, hash_of, key_of};
 
@@ -84,6 +85,8 @@ pub struct Engine {
     pub contact: Arc<Contact>,
     /// The last status, without `ranks`, which are stored in `endpoints`.
     pub status: EngineStatus,
+    #[serde(skip)]
+    pub(super) model_index: ModelIndex,
     pub(super) base_checkpoint: Checkpoint,
     /// The last time that the engine was found to have other weights than before.
     pub(crate) weights_changed_at: Option<Mono>,
@@ -196,12 +199,14 @@ impl Engine {
     }
 
     pub(crate) fn has_model(&self, model: Option<&str>) -> bool {
-        model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
+        model.is_none_or(|model| self.model(model).is_some())
     }
 
     /// The engine's base model, as opposed to its adapters. Engines are compared only if they have the same base model.
     pub(crate) fn base_model(&self) -> Option<&str> {
-        self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
+        let first = self.status.models.first()?;
+        let base = if first.parent.is_none() { first } else { self.base_models().next()? };
+        Some(&base.id)
     }
 
     pub(crate) fn model_key(&self) -> u64 {
@@ -225,7 +230,10 @@ impl Engine {
     /// The checkpoint with which the engine would serve this request.
     #[inline]
     pub(crate) fn checkpoint_for(&self, demand: &RequestProfile) -> Checkpoint {
-        self.base_checkpoint.with_adapter(demand, &self.status.models)
+        if demand.adapter.is_none() {
+            return self.base_checkpoint;
+        }
+        self.base_checkpoint.with_adapter(demand.model.as_deref().and_then(|name| self.model(name)))
     }
 
     /// Whether the engine has the request's model and route.
@@ -250,7 +258,7 @@ impl Engine {
     /// Whether the engine checks the model name `name`, which it does not list. Such an engine rejects a name that it
     /// cannot serve, whereas other engines answer with a different model.
     pub(super) fn checks_name(&self, name: &str) -> bool {
-        self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, &self.status.models))
+        self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, self.list_summary()))
     }
 
     /// Whether a request that names a model can be routed to the engine.
@@ -349,7 +357,7 @@ impl Engine {
     /// Whether `other` has one of this engine's base models. A request that names no model runs on each engine's
     /// default model, and one model's KV cache is garbage to another.
     pub(crate) fn shares_default_model(&self, other: &Self) -> bool {
-        let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
+        let mut base_models = self.base_models().peekable();
         base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
     }
 

@@ -17,6 +17,7 @@ use super::checkpoint::Checkpoint;
 use super::configured::Configured;
 use super::endpoint::Endpoint;
 use super::engine::{AgentWatch, Engine};
+use super::model_index::ModelIndex;
 use super::registry::Engines;
 use super::status::contact;
 use super::target::EngineId;
@@ -186,6 +187,7 @@ impl Engines {
         let Some(engine) = self.position(id).and_then(|at| self.all.get_mut(at)) else { return };
         if let Some(gone) = engine.agent.take() {
             engine.status = EngineStatus::default();
+            engine.model_index.clear();
             engine.endpoints.iter_mut().for_each(Endpoint::reset);
             self.by_agent_name.remove(&gone.name);
         }
@@ -205,6 +207,7 @@ impl Engines {
             address: Address::default(),
             contact: Arc::new(contact(name.clone(), None, &status, Credentials::default())),
             status,
+            model_index: ModelIndex::default(),
             base_checkpoint: Checkpoint::default(),
             weights_changed_at: None,
             cache_epoch: 0,

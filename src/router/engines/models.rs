@@ -1,8 +1,9 @@
 //! The models that the fleet serves: lists them for clients, and looks up the model of each request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use foldhash::fast::FixedState;
 use seam_engines::Model;
 use seam_types::core::Mono;
 use seam_types::model::Role;
@@ -17,9 +18,8 @@ impl Engines {
     /// clients take the first.
     pub fn models(&self, now: Mono) -> Vec<Model> {
         let mut models = Vec::<Model>::new();
-        let mut positions = BTreeMap::new();
-        let engines = self.iter().filter(|it| it.is_watched() || it.is_serving() || it.is_awaited(now));
-        for model in engines.flat_map(|engine| &engine.status.models) {
+        let mut positions = HashMap::with_hasher(FixedState::default());
+        for model in self.advertised(now).flat_map(|engine| &engine.status.models) {
             let at = *positions.entry(&model.id).or_insert(models.len());
             match models.get_mut(at) {
                 Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
@@ -28,6 +28,41 @@ impl Engines {
         }
         models.sort_by_key(|model| model.parent.is_some());
         models
+    }
+
+    /// The entry of [`models`](Self::models) with this id.
+    pub fn model(&self, now: Mono, id: &str) -> Option<Model> {
+        let mut entries = self.advertised(now).filter_map(|engine| engine.model(id));
+        let mut first = entries.next()?.clone();
+        for model in entries {
+            first.max_model_len = first.max_model_len.max(model.max_model_len);
+        }
+        Some(first)
+    }
+
+    /// Whether [`models`](Self::models) has any entry.
+    pub fn lists_models(&self, now: Mono) -> bool {
+        self.advertised(now).any(|engine| !engine.status.models.is_empty())
+    }
+
+    /// The first `count` names of [`models`](Self::models).
+    pub(crate) fn first_model_names(&self, now: Mono, count: usize) -> Vec<&str> {
+        let base_models = self.advertised(now).flat_map(Engine::base_models);
+        let mut names = Vec::new();
+        for model in base_models.chain(self.advertised(now).flat_map(|engine| &engine.status.models)) {
+            if names.len() == count {
+                break;
+            }
+            if !names.contains(&model.id.as_str()) {
+                names.push(model.id.as_str());
+            }
+        }
+        names
+    }
+
+    /// The engines whose models are shown to clients.
+    fn advertised(&self, now: Mono) -> impl Iterator<Item = &Engine> {
+        self.iter().filter(move |it| it.is_watched() || it.is_serving() || it.is_awaited(now))
     }
 
     /// Whether the gateway may list its models to clients that have no API key. It may if some engine lists its own
@@ -39,8 +74,8 @@ impl Engines {
 
     /// The models and adapters that are configured, or that an engine lists.
     pub fn served_models(&self) -> BTreeSet<String> {
-        let names: BTreeSet<&String> =
-            self.listed_models().map(|model| &model.id).chain(&self.catalog.configured).collect();
+        let listed = self.listed().flat_map(|engine| &engine.status.models);
+        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
         names.into_iter().cloned().collect()
     }
 
@@ -53,7 +88,7 @@ impl Engines {
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
         let is_served = |base: &u64| self.iter().any(|engine| engine.has_base(*base));
-        let is_base_model = || self.listed_models().any(|listed| listed.id == model && listed.parent.is_none());
+        let is_base_model = || self.listed().flat_map(Engine::base_models).any(|base| base.id == model);
         demand.lookup = match self.catalog.lookup(model) {
             // Ignore a cached lookup if the name is now a listed base model. Another engine may have answered under
             // that name while the model's own engines were down.
@@ -68,7 +103,7 @@ impl Engines {
                 .map_or(Lookup::Unknown, Lookup::Alias),
         };
         let is_adapter = matches!(demand.lookup, Lookup::OnDemand(_))
-            || self.listed_models().find(|listed| listed.id == model).is_some_and(|listed| listed.parent.is_some());
+            || self.listed().find_map(|engine| engine.model(model)).is_some_and(|listed| listed.parent.is_some());
         demand.adapter = is_adapter.then(|| key_of(model.as_bytes()));
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
     }
@@ -88,14 +123,15 @@ impl Engines {
         self.iter().any(|it| it.is_watched() && !it.has_any_model() && !it.is_up())
     }
 
-    fn listed_models(&self) -> impl Iterator<Item = &Model> {
-        self.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models)
+    fn listed(&self) -> impl Iterator<Item = &Engine> {
+        self.iter().filter(|engine| engine.is_listed())
     }
 
     /// The listed adapter that `lora_path` selects. An adapter in the name of the model takes precedence.
     fn adapter_at(&self, model: Option<&str>, lora_path: &str) -> Option<&Model> {
         let is_any_base = model.is_none_or(|name| !name.contains(':') && !self.has_model(name));
-        self.listed_models().find(|it| it.is_selected_by(lora_path) && (is_any_base || it.parent.as_deref() == model))
+        let mut adapters = self.listed().flat_map(|engine| engine.adapters_at(lora_path));
+        adapters.find(|adapter| is_any_base || adapter.parent.as_deref() == model)
     }
 
     /// If the unlisted `name` can be treated as an alias of the fleet's only base model, returns that model's key. All

@@ -329,6 +329,7 @@ impl Engines {
             Proof::Shown { incarnation, models, poll } => {
                 let models = BTreeSet::from_iter(models);
                 engine.status.models.retain(|model| model.parent.is_none() || models.contains(&model.id));
+                engine.model_index.clear();
                 engine.status.incarnation = incarnation;
                 let status = poll.and_then(|poll| engine.status_after(*poll));
                 let is_polled = status.is_some();

@@ -241,7 +241,7 @@ impl Engines {
         let engines = || self.iter().filter(|engine| engine.is_serving() && !engine.status.aggregated_only);
         let mismatch = |engine: &Engine| {
             let role = if engine.has_role(Role::Prefill) { Role::Decode } else { Role::Prefill };
-            let names = engine.status.models.iter().filter(|model| model.parent.is_none());
+            let names = engine.base_models();
             let mut others = engines()
                 .filter(|other| other.has_role(role) && names.clone().any(|model| other.has_model(Some(&model.id))))
                 .peekable();

@@ -6,6 +6,7 @@ use seam_engines::{Connector, Credentials, EngineKind, EngineStatus, MAX_RANKS, 
 use seam_types::core::Mono;
 use seam_types::model::{NodeName, Role};
 
+use super::adapters::AdapterReport;
 use super::checkpoint::Checkpoint;
 use super::endpoint::Endpoint;
 use super::engine::Engine;
@@ -78,10 +79,12 @@ impl Engine {
     }
 
     pub(super) fn set_status(&mut self, now: Mono, mut status: EngineStatus) {
-        if status.state != State::Up && status.models.is_empty() {
+        let keeps_models = status.state != State::Up && status.models.is_empty();
+        if keeps_models {
             // Keep the previous models. A restarting engine lists none yet, but will serve the same ones again.
             status.models = std::mem::take(&mut self.status.models);
         }
+        let has_same_models = keeps_models || status.models == self.status.models;
         self.configured.complete(&mut status);
         let ranks = std::mem::take(&mut status.ranks);
         let count = ranks.len().clamp(1, MAX_RANKS);
@@ -90,6 +93,7 @@ impl Engine {
             self.endpoints.iter_mut().for_each(Endpoint::reset);
         }
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
+        let adapters = AdapterReport::of(&status);
         let mut ranks = ranks.into_iter();
         let has_agent = self.live_agent().is_some();
         for (rank, endpoint) in (0..).zip(&mut self.endpoints) {
@@ -102,7 +106,7 @@ impl Engine {
                 ..RankStatus::default()
             };
             endpoint.preemption.threshold = status.preemption_threshold;
-            endpoint.adapters.report(now, &status);
+            endpoint.adapters.report(now, &adapters);
             let mut of_rank = reported.unwrap_or_else(whole);
             if !status.aggregated_only && status.roles.contains(&Role::Decode) {
                 // A decode engine counts the tokens that it has fetched as computed, in a fraction of their time.
@@ -128,6 +132,9 @@ impl Engine {
         }
         self.base_checkpoint = checkpoint;
         self.status = status;
+        if !has_same_models {
+            self.model_index.clear();
+        }
         if self.is_serving() {
             self.serving_at = Some(now);
         }

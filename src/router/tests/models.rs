@@ -193,3 +193,47 @@ fn an_engine_without_a_model_list_hides_no_outage_of_another_engines_model() {
     gateway.change("w1", |status| status.state = State::Dead);
     assert_eq!(is_small_up(&gateway), Some(false));
 }
+
+/// An SGLang engine with the model `m`, and these adapters before it in its list.
+fn with_adapters(numbers: std::ops::Range<u32>) -> EngineStatus {
+    let mut models = Vec::new();
+    for number in numbers {
+        models.push(Model { parent: Some("m".to_owned()), ..model(&format!("m:a{number}")) });
+    }
+    models.push(model("m"));
+    EngineStatus { models, ..sglang(worker()) }
+}
+
+#[test]
+fn requests_follow_every_change_to_a_long_list_of_adapters() {
+    let mut gateway = Gateway::direct([("w0", with_adapters(0..1_500)), ("w1", with_adapters(1_500..3_000))]);
+    for expected in [["w0", "w1"], ["w1", "w0"]] {
+        for (adapter, engine) in ["a1499", "a1500"].into_iter().zip(expected) {
+            let by_name = named(&gateway, &format!("m:{adapter}"));
+            let mut by_path = demand(Route::Completions, &json!({"model": "m", "prompt": "a", "lora_path": adapter}));
+            gateway.fleet().prepare(&mut by_path);
+            assert!(by_name.adapter.is_some() && by_name.adapter == by_path.adapter);
+            assert_eq!(gateway.route(&by_name), format!("aggregated {engine}"));
+            assert_eq!(gateway.route(&by_path), format!("aggregated {engine}"));
+        }
+        gateway.poll("w0", with_adapters(1_500..3_000));
+        gateway.poll("w1", with_adapters(0..1_500));
+    }
+}
+
+#[test]
+fn lookups_agree_with_the_whole_list_of_models() {
+    let mut longer = with_adapters(5..30);
+    longer.models[0].max_model_len = Some(1 << 40);
+    longer.models.push(model("other"));
+    let gateway = Gateway::direct([("w0", with_adapters(0..10)), ("w1", longer)]);
+    let Fleet { engines, now, .. } = gateway.fleet();
+    let all = engines.models(*now);
+    assert_eq!(all.len(), 32);
+    for entry in &all {
+        assert_eq!(engines.model(*now, &entry.id).as_ref(), Some(entry));
+    }
+    assert_eq!(engines.model(*now, "m:a30"), None);
+    assert_eq!(engines.first_model_names(*now, 20), Vec::from_iter(all[..20].iter().map(|it| it.id.as_str())));
+    assert!(engines.iter().all(|engine| engine.base_model() == Some("m")));
+}

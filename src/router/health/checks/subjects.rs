@@ -29,8 +29,7 @@ impl Engine {
     /// Whether a check of the base model is representative of everything that the engine serves. A generic server may
     /// list unrelated models, and load each on demand.
     pub(super) fn has_one_model(&self) -> bool {
-        self.contact.kind != Some(EngineKind::FALLBACK)
-            || self.status.models.iter().filter(|model| model.parent.is_none()).count() == 1
+        self.contact.kind != Some(EngineKind::FALLBACK) || self.base_models().count() == 1
     }
 
     /// The number of filler tokens that a check prompt needs on this engine to fill a cache block, or to reach the

@@ -15,7 +15,7 @@ impl RequestState {
             let message = format!("the model `{model}` is still loading, or has no engine at present; retry later");
             return self.reject(RejectReason::ModelUnavailable, message);
         }
-        if fleet.engines.models(fleet.now).is_empty() || fleet.engines.is_starting(fleet.now) {
+        if !fleet.engines.lists_models(fleet.now) || fleet.engines.is_starting(fleet.now) {
             return self.reject_no_engine(fleet);
         }
         match &self.demand.model {
@@ -30,8 +30,7 @@ impl RequestState {
 
     pub(super) fn reject_model(&mut self, fleet: &Fleet) -> Step {
         let model = self.demand.model.as_deref().unwrap_or_default();
-        let known: Vec<_> = fleet.engines.models(fleet.now).into_iter().take(20).map(|model| model.id).collect();
-        let known = known.join(", ");
+        let known = fleet.engines.first_model_names(fleet.now, 20).join(", ");
         // Clients do not retry after a 404.
         if fleet.engines.has_unseen_engine() {
             let message = format!(
