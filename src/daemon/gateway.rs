@@ -23,6 +23,7 @@ mod choices;
 mod class_rules;
 mod concurrent_legs;
 mod decisions;
+mod descriptors;
 mod dispatch;
 mod dropped_secrets;
 #[cfg(test)]
@@ -87,7 +88,6 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use rustix::process::{Resource, getrlimit};
 use seam_config::{Config, GatewayConfig};
-use seam_router::Input;
 use seam_types::model::{Generation, NodeName};
 use tokio::sync::{Semaphore, mpsc, watch};
 
@@ -98,6 +98,7 @@ use crate::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
 use crate::store::Store;
 use crate::supervisor::{restarting, vital};
 pub use accounting::REQUEST_LOG;
+use descriptors::{MAX_CONNECTIONS, max_connections};
 pub use handles::{ClientAccess, GatewayHandle};
 pub use keys::Keys;
 pub use kv::{KvOffer, SIDE_CHANNEL};
@@ -112,7 +113,6 @@ use state::Gateway;
 
 /// The memory limit for all request bodies together, in KiB: enough for ten thousand conversations of 400 KB.
 const MAX_BODIES_KIB: usize = 4 << 20;
-const MAX_CONNECTIONS: usize = 16_384;
 
 /// What a gateway shares with the rest of its agent.
 pub struct Dependencies {
@@ -134,21 +134,23 @@ pub async fn start(
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
     let cores = dependencies.cores.clone();
-    let connections = max_connections(getrlimit(Resource::Nofile).current);
-    // One client may use 14/16 of the connections. Set the queue's limit below that, so that a full queue leaves
-    // connections free for urgent requests. The gateway has to accept a request before it can tell from its class
-    // whether it is urgent.
-    cores.router.step(Input::RequestLimit(connections * 13 / 16));
+    let descriptors = getrlimit(Resource::Nofile).current;
+    let connections = max_connections(descriptors, cores.router.read(|fleet, _| fleet.engines.len()));
     let protocols = dependencies.handle.protocols();
     let shared = start_shared(config, dependencies, (node, generation), connections, None);
+    let head_timeout = gateway.idle_timeout();
+    let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
+    let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
+    descriptors::set_limits(&shared, &state, connections);
+    tokio::spawn(vital(
+        "connection limit",
+        descriptors::follow_engines(Arc::downgrade(&shared), state.clone(), descriptors),
+    ));
     // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
     let service = service_fn(move |request: Request<Incoming>| {
         Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
     });
-    let head_timeout = gateway.idle_timeout();
-    let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
     let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
-    let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
     let server = sockets.serve(service, state, protocols, "gateway_connections");
     tracing::info!(address = %server.address(), max_connections = connections, "gateway is listening");
     Ok(server)
@@ -204,21 +206,4 @@ fn start_shared(
     tokio::spawn(restarting("reports of wrong output", move || verdicts::report(for_verdicts.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     shared
-}
-
-/// The limit on client connections, given the process's limit on file descriptors. A sixteenth of the descriptors is
-/// set aside, so that polls and other outgoing calls never fail for lack of one. The rest is halved, because each
-/// client connection may need a second descriptor for the connection to its engine.
-fn max_connections(descriptors: Option<u64>) -> usize {
-    descriptors.map_or(u64::MAX, |limit| (limit - limit / 16) / 2).min(MAX_CONNECTIONS as u64) as usize
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connections_are_limited_to_what_the_descriptors_allow() {
-        assert_eq!([Some(20_000), Some(1 << 20), None].map(max_connections), [9_375, 16_384, 16_384]);
-    }
 }

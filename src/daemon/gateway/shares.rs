@@ -5,11 +5,12 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A limited amount of something, such as KiB of memory or requests in flight.
 pub(super) struct Pool {
-    capacity: usize,
+    capacity: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -33,7 +34,7 @@ pub(super) struct Exhausted;
 
 impl Pool {
     pub(super) fn new(capacity: usize) -> Arc<Self> {
-        Arc::new(Self { capacity, state: Mutex::default() })
+        Arc::new(Self { capacity: capacity.into(), state: Mutex::default() })
     }
 
     /// A claim that holds nothing yet.
@@ -42,11 +43,16 @@ impl Pool {
     }
 
     pub(super) fn capacity(&self) -> usize {
-        self.capacity
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    /// Changes the capacity. Claims keep what they hold, even if that is more.
+    pub(super) fn set_capacity(&self, capacity: usize) {
+        self.capacity.store(capacity, Ordering::Relaxed);
     }
 
     pub(super) fn free(&self) -> usize {
-        self.capacity - self.state().used
+        self.capacity().saturating_sub(self.state().used)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -65,7 +71,7 @@ impl Claim {
 
     /// Grows the claim to at least `amount`. On failure, the claim is unchanged.
     pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Exhausted> {
-        self.grow_within(amount, self.pool.capacity)
+        self.grow_within(amount, self.pool.capacity())
     }
 
     /// Like [`grow_to`](Self::grow_to), but applies `limit` instead of the pool's capacity. This allows a lower limit
@@ -128,5 +134,16 @@ mod tests {
         assert_eq!((again.grow_to(60), pool.free()), (Ok(()), 10));
         drop((again, modest));
         assert_eq!((pool.free(), pool.state().by_client.len()), (80, 0));
+    }
+
+    #[test]
+    fn a_pool_that_shrinks_below_its_claims_grants_nothing_until_they_are_released() {
+        let pool = Pool::new(80);
+        let [mut early, mut late] = [1, 2].map(|client| pool.claim(client));
+        early.grow_to(60).unwrap();
+        pool.set_capacity(40);
+        assert_eq!((pool.free(), late.grow_to(1)), (0, Err(Exhausted)));
+        early.release();
+        assert_eq!((late.grow_to(36), late.grow_to(35)), (Err(Exhausted), Ok(())));
     }
 }

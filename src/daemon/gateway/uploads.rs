@@ -17,7 +17,6 @@ pub(super) struct Uploads {
     /// No upload is shed while all uploads together hold at most this many KiB, because they are then not the cause of
     /// the shortage.
     share_kib: usize,
-    max_count: usize,
     state: Mutex<State>,
 }
 
@@ -27,6 +26,7 @@ struct State {
     by_age: BTreeMap<u64, (usize, CancellationToken)>,
     total_kib: usize,
     next_id: u64,
+    max_count: usize,
 }
 
 /// One body that is arriving. Drop it when the body is complete.
@@ -39,14 +39,19 @@ pub(super) struct Upload<'a> {
 impl Uploads {
     /// `limit_kib` is the memory for all request bodies, and `connections` the limit on clients' connections.
     pub(super) fn new(limit_kib: usize, connections: usize) -> Self {
-        let state = Mutex::default();
-        Self { min_free_kib: limit_kib / 4, share_kib: limit_kib / 4, max_count: connections / 2, state }
+        let state = Mutex::new(State { max_count: connections / 2, ..State::default() });
+        Self { min_free_kib: limit_kib / 4, share_kib: limit_kib / 4, state }
+    }
+
+    /// Follows a change of the limit on clients' connections.
+    pub(super) fn set_connections(&self, connections: usize) {
+        self.state().max_count = connections / 2;
     }
 
     pub(super) fn begin(&self) -> Upload<'_> {
         let mut state = self.state();
         let shed = CancellationToken::new();
-        if state.by_age.len() >= self.max_count {
+        if state.by_age.len() >= state.max_count {
             state.shed_oldest();
         }
         let id = state.next_id;

@@ -11,7 +11,7 @@ pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
 /// The resource limits of one server.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Maximum open connections.
+    /// Maximum open connections, until the server is given another limit.
     pub connections: usize,
     /// Maximum concurrent requests; further ones get 503.
     pub requests: usize,

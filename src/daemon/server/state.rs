@@ -1,5 +1,6 @@
 //! The state that all connections of one server share.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio_util::sync::CancellationToken;
@@ -14,11 +15,28 @@ pub(crate) struct ServerState {
     /// Cancelled when the server starts to shut down.
     pub(crate) closing: CancellationToken,
     access: RwLock<Arc<Access>>,
+    max_connections: AtomicUsize,
 }
 
 impl ServerState {
     pub(crate) fn new(metrics: Arc<Metrics>, limits: Limits, access: Access) -> Arc<Self> {
-        Arc::new(Self { metrics, limits, closing: CancellationToken::new(), access: RwLock::new(access.into()) })
+        let max_connections = AtomicUsize::new(limits.connections);
+        Arc::new(Self {
+            metrics,
+            limits,
+            closing: CancellationToken::new(),
+            access: RwLock::new(access.into()),
+            max_connections,
+        })
+    }
+
+    pub(crate) fn max_connections(&self) -> usize {
+        self.max_connections.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit on connections. Requests in flight beyond a lower limit are not interrupted.
+    pub(crate) fn set_max_connections(&self, limit: usize) {
+        self.max_connections.store(limit, Ordering::Relaxed);
     }
 
     /// The current token and certificate.
