@@ -58,7 +58,7 @@ pub use report::{
 pub use report::{CacheView, Congestion, Coverage, Judgement, MatrixCell, MissCause, is_id_of, loggable_id};
 pub use request::{
     Additions, BadBody, Class, Extras, Leg, Lookup, Pieces, RejectReason, Rejection, Request, RequestProfile,
-    ResumePlan, Route, Unsplittable,
+    ResumePlan, Route, SlicedPrompt, Unsplittable,
 };
 pub use request::{CACHE_SALT, ClientSalt, Outline, Parts, Targets};
 pub use response::{

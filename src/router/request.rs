@@ -48,6 +48,7 @@ pub use rejection::{RejectReason, Rejection};
 pub use resume_plan::ResumePlan;
 pub use route::Route;
 pub use salt::{CACHE_SALT, ClientSalt};
+pub use slice::SlicedPrompt;
 
 /// The fields that are hashed into a prompt's blocks, together with its model. Engines share no cache between requests
 /// that differ in one of them. Options of a chat template are included because they may change the very start of the
@@ -131,6 +132,8 @@ pub struct Request {
     is_only_tokens: bool,
     /// For the continuation of a chat: the JSON list of token ids that replaces its messages.
     chat_token_ids: Option<Bytes>,
+    /// For a slice: the field `prompt` is the start of a longer list, so it lacks its closing bracket.
+    has_open_prompt: bool,
     /// The stream may be resumed, so token ids are requested from engines that can return them.
     pub needs_token_ids: bool,
     /// The gateway may edit the stream, so it can ask the engine for usage counts.
@@ -270,6 +273,7 @@ impl Request {
             needs_prompt_logprobs,
             is_only_tokens,
             chat_token_ids: None,
+            has_open_prompt: false,
             needs_token_ids: false,
             needs_usage: false,
             needs_abort_signs: false,
@@ -307,6 +311,7 @@ impl Request {
             needs_prompt_logprobs: false,
             is_only_tokens: false,
             chat_token_ids: None,
+            has_open_prompt: false,
             needs_token_ids: false,
             needs_usage: false,
             needs_abort_signs: false,

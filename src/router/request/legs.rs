@@ -179,6 +179,9 @@ impl Request {
             let _ = serde_json::to_writer(&mut body.text, name);
             body.push(&[":"]);
             body.push_value(value);
+            if self.has_open_prompt && &**name == "prompt" {
+                body.push(&["]"]);
+            }
             body.push(&[","]);
         }
         let priority = additions.priority.map(|priority| ("priority", priority.into()));

@@ -4,7 +4,9 @@ use std::pin::pin;
 use std::time::Duration;
 
 use seam_engines::signals::{PromptCounts, SlicedTokens};
-use seam_router::{Cause, EndpointId, Failure, Input, Leg, Phase, Request, Slice, SliceReport, StepResult, Target};
+use seam_router::{
+    Cause, EndpointId, Failure, Input, Leg, Phase, Request, Slice, SliceReport, SlicedPrompt, StepResult, Target,
+};
 use tokio::time::timeout;
 
 use super::super::call::Call;
@@ -15,7 +17,7 @@ use super::{Next, Proxy};
 pub(super) struct Slices {
     endpoint: EndpointId,
     /// The prompt's token ids. They are freed when the request's own leg is sent.
-    token_ids: Vec<u32>,
+    token_ids: SlicedPrompt,
     prompt_tokens: u32,
     /// The end of the last slice that was computed.
     end: u32,
@@ -49,7 +51,7 @@ impl Proxy {
                 let prompt_tokens = token_ids.len() as u32;
                 self.slices.insert(Box::new(Slices {
                     endpoint: slice.target.endpoint,
-                    token_ids,
+                    token_ids: SlicedPrompt::new(&token_ids),
                     prompt_tokens,
                     end: 0,
                     own_hits: None,
@@ -57,10 +59,9 @@ impl Proxy {
             }
         };
         let prompt_tokens = u64::from(slices.prompt_tokens);
-        let Some((prefix, [_, ..])) = slices.token_ids.split_at_checked(slice.end as usize) else {
+        let Some(piece) = request.slice(&slices.token_ids, slice.end as usize) else {
             return Ok(SliceReport { prompt_tokens, cached_tokens: None });
         };
-        let piece = request.slice(prefix);
         let call = Call::new(&self.gateway, &slice.target, &piece, &self.caller, &slice.name);
         let response = call.unless_lost(pin!(call.read_whole(Leg::PrefillToCache))).await;
         let response = response.map_err(|error| error.failure)?;
@@ -85,7 +86,7 @@ impl Proxy {
         self.sliced_tokens = None;
         self.follows_slices = false;
         let Some(slices) = &mut self.slices else { return };
-        slices.token_ids = Vec::new();
+        slices.token_ids = SlicedPrompt::default();
         let Some(hits) = slices.own_hits else { return };
         if slices.endpoint != target.endpoint {
             return;
