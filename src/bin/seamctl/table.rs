@@ -6,6 +6,8 @@ use seam_cores::policy::select::Skipped;
 use seam_types::model::{Outcome, PathState, Reason, Role};
 use seam_types::page::wrap;
 
+use crate::paint::{one_line, printable};
+
 /// Maximum table width, in characters.
 const WIDTH: u16 = 100;
 
@@ -17,7 +19,7 @@ pub(crate) fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Ite
 /// Like [`table`], but each row stays on one line however wide it gets, so that names can be copied.
 pub(crate) fn unwrapped<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(head).add_rows(rows.into_iter().map(printable));
+    table.load_style(presets::NOTHING).set_header(head).add_rows(rows.into_iter().map(printable_row));
     lines(&table)
 }
 
@@ -59,7 +61,7 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
     for row in rows {
         codes.iter_mut().zip(&row).for_each(|(widest, cell)| *widest = longest_code(cell).max(*widest));
         cells.extend(row.iter().filter(|cell| longest_code(cell) > 0).cloned());
-        table.add_row(printable(row));
+        table.add_row(printable_row(row));
     }
     if splits_a_code(&table.to_string(), &cells) {
         for (column, code) in table.column_iter_mut().zip(codes).filter(|(_, code)| *code > 0) {
@@ -72,13 +74,8 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
 }
 
 /// Replaces control characters with spaces, because a cell may hold a name that a client or an engine has chosen.
-fn printable(row: impl IntoIterator<Item = String>) -> Vec<String> {
-    row.into_iter().map(|cell| cell.replace(char::is_control, " ")).collect()
-}
-
-/// Like [`printable`], for a text that may have several lines.
-fn printable_lines(text: &str) -> String {
-    text.replace(|letter: char| letter.is_control() && letter != '\n', " ")
+fn printable_row(row: impl IntoIterator<Item = String>) -> Vec<String> {
+    row.into_iter().map(|cell| one_line(&cell)).collect()
 }
 
 /// Whether wrapping split a reason code: `text` has fewer intact codes than `cells`.
@@ -108,14 +105,14 @@ pub(crate) fn pairs(rows: impl IntoIterator<Item = (&'static str, String)>) -> S
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic).set_width(WIDTH);
     for (name, value) in rows {
-        table.add_row([name.to_owned(), printable_lines(&value)]);
+        table.add_row([name.to_owned(), printable(&value)]);
     }
     lines(&table)
 }
 
 /// Wraps text to the table width minus `indent`.
 pub(crate) fn paragraph(text: &str, indent: usize) -> String {
-    wrap(&printable_lines(text), usize::from(WIDTH) - indent, "", 0)
+    wrap(&printable(text), usize::from(WIDTH) - indent, "", 0)
 }
 
 fn lines(table: &Table) -> String {
@@ -186,9 +183,9 @@ mod tests {
 
     #[test]
     fn a_name_in_a_cell_cannot_add_a_line_or_an_escape_sequence() {
-        let rows = [["a\u{1b}[31mb\nforged".to_owned()]];
+        let rows = [["a\u{1b}[31mb\nforged\u{202e}name".to_owned()]];
         for text in [table(["model"], rows.clone()), unwrapped(["model"], rows.clone()), numbers(["model"], rows)] {
-            assert_eq!(text, " model\n a [31mb forged\n");
+            assert_eq!(text, " model\n a [31mb forged name\n");
         }
     }
 }
