@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use seam_engines::{EngineKind, EngineStatus, Features, State};
+use seam_engines::{EngineKind, EngineStatus, Features, Model, State};
 use seam_types::core::Mono;
 use seam_types::model::{NodeName, Role, coded};
 use serde::{Deserialize, Serialize};
@@ -198,6 +198,17 @@ impl Engine {
         self.status.roles.contains(&role)
     }
 
+    /// The model or adapter that the engine lists under this name.
+    #[inline]
+    pub(super) fn model(&self, id: &str) -> Option<&Model> {
+        self.model_index.find(&self.status.models, id)
+    }
+
+    /// The listed models that are not adapters.
+    pub(crate) fn base_models(&self) -> impl Iterator<Item = &Model> + Clone {
+        self.model_index.base_models(&self.status.models)
+    }
+
     pub(crate) fn has_model(&self, model: Option<&str>) -> bool {
         model.is_none_or(|model| self.model(model).is_some())
     }
@@ -258,7 +269,9 @@ impl Engine {
     /// Whether the engine checks the model name `name`, which it does not list. Such an engine rejects a name that it
     /// cannot serve, whereas other engines answer with a different model.
     pub(super) fn checks_name(&self, name: &str) -> bool {
-        self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, self.list_summary()))
+        self.contact
+            .kind
+            .is_some_and(|kind| (kind.adapter().may_have_model)(name, self.model_index.summary(&self.status.models)))
     }
 
     /// Whether a request that names a model can be routed to the engine.

@@ -8,13 +8,11 @@ use std::sync::{Arc, OnceLock};
 use foldhash::fast::FixedState;
 use seam_engines::{ListSummary, Model};
 
-use super::engine::Engine;
-
 /// A list of at most this many models is scanned, which is faster than hashing a name.
 const MAX_SCANNED: usize = 4;
 
 /// The index of an engine's list of models. It is built on first use, so a snapshot need not store it. Whoever changes
-/// the list must [`clear`](Self::clear) it.
+/// the list must [`clear`](Self::clear) it, because each method relies on getting the same `models`.
 #[derive(Clone, Default)]
 pub(super) struct ModelIndex(OnceLock<Arc<Positions>>);
 
@@ -32,6 +30,33 @@ struct Positions {
 impl ModelIndex {
     pub(super) fn clear(&mut self) {
         self.0.take();
+    }
+
+    /// The first model or adapter with this name.
+    #[inline]
+    pub(super) fn find<'a>(&self, models: &'a [Model], id: &str) -> Option<&'a Model> {
+        if models.len() <= MAX_SCANNED {
+            return models.iter().find(|model| model.id == id);
+        }
+        models.get(*self.positions(models).by_id.get(id)?)
+    }
+
+    /// The models that are not adapters.
+    pub(super) fn base_models<'a>(&'a self, models: &'a [Model]) -> impl Iterator<Item = &'a Model> + Clone {
+        self.positions(models).base_models.iter().filter_map(|at| models.get(*at))
+    }
+
+    /// The adapters that a request selects with this `lora_path`.
+    pub(super) fn adapters_at<'a>(&'a self, models: &'a [Model], lora_path: &str) -> impl Iterator<Item = &'a Model> {
+        self.positions(models).by_lora_path.get(lora_path).into_iter().flatten().filter_map(|at| models.get(*at))
+    }
+
+    pub(super) fn summary(&self, models: &[Model]) -> &ListSummary {
+        &self.positions(models).summary
+    }
+
+    fn positions(&self, models: &[Model]) -> &Positions {
+        self.0.get_or_init(|| Arc::new(Positions::of(models)))
     }
 }
 
@@ -55,35 +80,5 @@ impl Positions {
             }
         }
         positions
-    }
-}
-
-impl Engine {
-    /// The model or adapter that the engine lists under this name.
-    #[inline]
-    pub(crate) fn model(&self, id: &str) -> Option<&Model> {
-        let models = &self.status.models;
-        if models.len() <= MAX_SCANNED {
-            return models.iter().find(|model| model.id == id);
-        }
-        models.get(*self.positions().by_id.get(id)?)
-    }
-
-    /// The listed models that are not adapters.
-    pub(crate) fn base_models(&self) -> impl Iterator<Item = &Model> + Clone {
-        self.positions().base_models.iter().filter_map(|at| self.status.models.get(*at))
-    }
-
-    /// The listed adapters that a request selects with this `lora_path`.
-    pub(super) fn adapters_at(&self, lora_path: &str) -> impl Iterator<Item = &Model> {
-        self.positions().by_lora_path.get(lora_path).into_iter().flatten().filter_map(|at| self.status.models.get(*at))
-    }
-
-    pub(super) fn list_summary(&self) -> &ListSummary {
-        &self.positions().summary
-    }
-
-    fn positions(&self) -> &Positions {
-        self.model_index.0.get_or_init(|| Arc::new(Positions::of(&self.status.models)))
     }
 }

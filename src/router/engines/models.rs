@@ -130,7 +130,8 @@ impl Engines {
     /// The listed adapter that `lora_path` selects. An adapter in the name of the model takes precedence.
     fn adapter_at(&self, model: Option<&str>, lora_path: &str) -> Option<&Model> {
         let is_any_base = model.is_none_or(|name| !name.contains(':') && !self.has_model(name));
-        let mut adapters = self.listed().flat_map(|engine| engine.adapters_at(lora_path));
+        let mut adapters =
+            self.listed().flat_map(|engine| engine.model_index.adapters_at(&engine.status.models, lora_path));
         adapters.find(|adapter| is_any_base || adapter.parent.as_deref() == model)
     }
 
