@@ -1,5 +1,6 @@
 //! `GET /v1/models`: the models of all engines.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use axum::http::{HeaderMap, Method, StatusCode};
@@ -28,7 +29,13 @@ struct Entry {
 
 /// OpenAI's list of models, or the one model `id`.
 pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap) -> Result<Response, GatewayError> {
-    let mut models = gateway.cores.router.read(|fleet, _| fleet.engines.models(fleet.now));
+    let (mut models, lists_models) = gateway.cores.router.read(|fleet, _| {
+        let models = match id {
+            Some(id) => Vec::from_iter(fleet.engines.model(fleet.now, id)),
+            None => fleet.engines.models(fleet.now),
+        };
+        (models, fleet.engines.lists_models(fleet.now))
+    });
     // Without keys of its own, the gateway lets engines check the client's key.
     if gateway.handle.access().keys.is_none() {
         let request = PassThrough { gateway, method: Method::GET, headers, is_authenticated: false, timeout: TIMEOUT };
@@ -36,6 +43,7 @@ pub(super) async fn get(gateway: &Gateway, id: Option<&str>, headers: &HeaderMap
             return Ok(refusal);
         }
         if let Some(refusal) = add_hidden(&request, &mut models).await
+            && !lists_models
             && models.is_empty()
         {
             return Ok(refusal);
@@ -70,9 +78,14 @@ async fn add_hidden(request: &PassThrough<'_>, models: &mut Vec<Model>) -> Optio
         router.read(|fleet, _| fleet.engines.engines_with_hidden_models().take(MAX_ASKED).cloned().collect());
     let responses = join_all(engines.iter().map(|engine| request.send(engine, MODELS_ROUTE))).await;
     let (lists, refusals): (Vec<_>, Vec<_>) = responses.into_iter().flatten().partition(|it| it.status().is_success());
-    for model in lists.iter().filter_map(|list| parse_models(list.body(), wall_ms() / 1_000).ok()).flatten() {
-        if models.iter().all(|known| known.id != model.id) {
-            models.push(model);
+    if !lists.is_empty() {
+        let mut known: HashSet<String> = models.iter().map(|model| model.id.clone()).collect();
+        for response in &lists {
+            for model in parse_models(response.body(), wall_ms() / 1_000).unwrap_or_default().models {
+                if known.insert(model.id.clone()) {
+                    models.push(model);
+                }
+            }
         }
     }
     refusals.into_iter().next().map(call::to_client)
