@@ -21,9 +21,6 @@ const CLASS_WEIGHT: f64 = 3.0;
 /// stall of milliseconds.
 const REFUSED_WEIGHT: f64 = 10.0;
 const REFUSED_US: u64 = 2 * SUSPICION_US;
-/// The extra cost, in microseconds, of a path that has been late and whose two ends are both suspect. Another transfer
-/// on that path could not show which end is at fault.
-pub(super) const AMBIGUITY_US: u64 = SUSPICION_US / 10;
 
 /// The extra cost of a path compared with a healthy one, in microseconds. It has a per-token and a fixed component.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
