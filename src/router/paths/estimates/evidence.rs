@@ -349,7 +349,7 @@ impl Evidence {
         }
         for (part, suspect, Attribution { claim, is_runner_up, .. }) in judged {
             let has_successor = claim.events.iter().any(|(at, _)| explained.contains(at));
-            let is_lasting = claim.estimate.lasts > 0.5;
+            let is_lasting = claim.estimate.lasts > SUSPECT_PROBABILITY;
             if self.condition(*part) == PathCondition::Gray && *is_runner_up && is_lasting && !has_successor {
                 let timely = self.tallies.get(part).map_or(0, |tally| tally.timely);
                 let timely_since = claim.events.last().map_or(0, |(_, event)| timely.saturating_sub(event.timely));
