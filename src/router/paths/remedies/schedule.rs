@@ -398,7 +398,7 @@ impl<'a> Planner<'a> {
         let slow = transfers.slow_pairs().filter(move |(pair, run)| is_unused(pair, interval_ms(*run)));
         // A short run may be noise, so its tests count against the small `Doubt` budget.
         let reason =
-            |run: SlowRun| if run.count < MIN_SLOW_TRANSFERS { TestReason::Doubt } else { TestReason::Routine };
+            |run: SlowRun| if (run.count as usize) < MIN_SAMPLES { TestReason::Doubt } else { TestReason::Routine };
         let avoided =
             probed.map(|pair| (pair, TestReason::Routine)).chain(slow.map(move |(pair, run)| (pair, reason(run))));
         let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
