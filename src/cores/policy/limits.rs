@@ -5,10 +5,13 @@ use serde::{Deserialize, Serialize};
 
 use super::admit::{Bounds, highest_criticality};
 use super::candidate::Verdict;
+use crate::lateness::HANGS_AFTER_MS;
 
 /// The jitter limit of a class whose `jitter_tolerance` is 0.5, in milliseconds. The gray failure score (GFS) of
 /// transfers is scaled by the same value, so that a delay of this length counts as 0.5.
 pub const HALF_SCALE_MS: f64 = 500.0;
+/// The cost of a path that a class refuses, in milliseconds. Gateways and agents charge the same.
+pub const REFUSED_MS: u32 = 2_000;
 /// The `transfer_sla` of the built-in class `batch`, in milliseconds.
 pub const BATCH_TRANSFER_SLA_MS: f64 = 5_000.0;
 
@@ -98,6 +101,13 @@ impl Limits {
             Verdict::compared(Reason::AdmittedDespiteDegradation, self.criticality, highest)
         }
     }
+}
+
+/// The cost of a link whose probes a class refuses, in milliseconds. A dead link also costs the time after which a
+/// transfer counts as hanging.
+#[must_use]
+pub fn refusal_cost_ms(is_dead: bool) -> u32 {
+    if is_dead { REFUSED_MS + HANGS_AFTER_MS as u32 } else { REFUSED_MS }
 }
 
 #[cfg(test)]

@@ -14,15 +14,12 @@ use super::demand::Demand;
 use super::engine_transfer::{Judged, record_of};
 use super::forecast::{Forecast, PathEstimate, Unavailable};
 use super::full::is_full_report_stale;
+use super::limits::refusal_cost_ms;
 use super::record::DecisionRecord;
 use super::requests::Refusals;
 use super::rules::Rules;
 use super::{admit, explain};
 
-/// The cost of a KV rail whose probes the class refuses. A gateway charges the same for a faulty NIC.
-const REFUSED_MS: u32 = 2_000;
-/// The cost of a KV rail that carries no traffic. It includes the time after which a transfer counts as hanging.
-const DEAD_MS: u32 = 6_000;
 /// The cost of a host that has reported itself full. It is small, because a refusal takes only a round trip.
 const FULL_MS: u32 = 20;
 
@@ -169,10 +166,8 @@ impl Offer {
         self.judged.assessment.verdict = verdict;
         if probed.overridden && !verdict.admits() {
             self.is_ruled_out = true;
-        } else if !state.carries() {
-            self.judged.agent_cost_ms += DEAD_MS;
-        } else if !verdict.admits() || state.is_degraded() && terms.workload.is_strict() {
-            self.judged.agent_cost_ms += REFUSED_MS;
+        } else if !state.carries() || !verdict.admits() || state.is_degraded() && terms.workload.is_strict() {
+            self.judged.agent_cost_ms += refusal_cost_ms(!state.carries());
         }
     }
 

@@ -1,6 +1,6 @@
 //! Computes the penalty that a request pays for crossing a suspect or gray part.
 
-use seam_cores::policy::limits::Limits;
+use seam_cores::policy::limits::{Limits, REFUSED_MS, refusal_cost_ms};
 use seam_engines::LinkFault;
 
 use super::Needs;
@@ -9,7 +9,7 @@ use crate::paths::Paths;
 use crate::paths::estimates::links::link_admits;
 use crate::paths::estimates::{Exposure, PathCondition};
 use crate::paths::part::{End, Pair, Part, Path, Side};
-use crate::paths::scales::{HANGS_AFTER_MS, LARGE_TOKENS};
+use crate::paths::scales::LARGE_TOKENS;
 use crate::placement::SUSPICION_US;
 
 /// The weight that adapts a delay's cost to the request's class. A delay that exceeds the class's limits is multiplied
@@ -17,10 +17,9 @@ use crate::placement::SUSPICION_US;
 /// leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
 /// If a part's delay exceeds the class's limits, the part gets an extra cost of this many times the delay, up to
-/// `REFUSED_US` microseconds. The cost scales with the delay, so that a request does not queue for seconds to avoid a
+/// [`REFUSED_MS`]. The cost scales with the delay, so that a request does not queue for seconds to avoid a
 /// stall of milliseconds.
 const REFUSED_WEIGHT: f64 = 10.0;
-const REFUSED_US: u64 = 2 * SUSPICION_US;
 
 /// The extra cost of a path compared with a healthy one, in microseconds. It has a per-token and a fixed component.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,13 +41,7 @@ impl Penalty {
 }
 
 pub(super) fn penalty_of_link(fault: &LinkFault, limits: Limits) -> u64 {
-    if fault.is_severe {
-        REFUSED_US + HANGS_AFTER_MS * 1_000
-    } else if link_admits(fault, limits) {
-        0
-    } else {
-        REFUSED_US
-    }
+    if !fault.is_severe && link_admits(fault, limits) { 0 } else { 1_000 * u64::from(refusal_cost_ms(fault.is_severe)) }
 }
 
 impl Paths {
@@ -76,7 +69,8 @@ impl Paths {
         let is_gray = condition == PathCondition::Gray;
         let is_slow = suspect.is_steady() && (is_gray || is_acute);
         let is_refused = suspect.harm.is_losing || !self.remedies.tolerates(part, suspect, needs.limits);
-        let refused_us = (REFUSED_WEIGHT * delay_us).min(REFUSED_US as f64);
+        let max_us = 1e3 * f64::from(REFUSED_MS);
+        let refused_us = (REFUSED_WEIGHT * delay_us).min(max_us);
         let is_strict = needs.limits.is_strict();
         let (token_us, mut fixed_us) = if is_refused && is_slow {
             (CLASS_WEIGHT * token_delay_us, refused_us)
@@ -85,11 +79,11 @@ impl Paths {
         } else if is_refused && part.side() == Some(Side::Prefill) {
             // At worst this sender stalls now and then. Keep the penalty small, because avoiding such stalls is not
             // worth a long queue at another prefill engine.
-            (0.0, delay_us.min(REFUSED_US as f64) / CLASS_WEIGHT)
+            (0.0, delay_us.min(max_us) / CLASS_WEIGHT)
         } else if is_refused {
             // Moving to another decode engine costs only a slightly larger batch, so even a weak suspicion justifies
             // it.
-            (0.0, delay_us.min(REFUSED_US as f64 / CLASS_WEIGHT))
+            (0.0, delay_us.min(max_us / CLASS_WEIGHT))
         } else if is_strict && is_slow && suspect.example.tokens >= LARGE_TOKENS {
             (token_delay_us, 0.0)
         } else if is_strict {
