@@ -34,6 +34,7 @@ NAMES = {
     "seam-keys": "Seam, a key per coding agent",
     "smg": "smg, cache-aware",
     "smg-sticky": "smg, sticky sessions",
+    "vllm-router-programs": "vllm-router, program scheduling",
 }
 Series = dict[int, dict[str, dict[int, Any]]]
 """The heats of one trace and length, by agents, router and seed."""

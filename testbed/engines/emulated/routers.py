@@ -1,5 +1,6 @@
 """The routers that can race, and the policy of each."""
 
+import json
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -15,15 +16,33 @@ from shapes import AGENTS, Shape
 
 RULES = ("lmetric", "dynamo", "llm-d")
 # Variants of a program whose clients send more headers.
-VARIANTS = {"seam-keys": "seam", "smg-sticky": "smg"}
+VARIANTS = {"seam-keys": "seam", "smg-sticky": "smg", "vllm-router-programs": "vllm-router"}
 HEADERS = {
     "seam-keys": {"authorization": "Bearer agent-{agent}"},
     "smg-sticky": {"x-smg-routing-key": "{conversation}"},
+    "vllm-router-programs": {"x-session-id": "{conversation}"},
 }
 ROUTERS = ("seam", *routers.VERSIONS, *VARIANTS, *RULES)
 # The threshold was tuned for these routers, on seed 101 of the shape `chat`.
 CACHE_AWARE = "--policy cache_aware --balance-abs-threshold 8"
 STICKY = "--policy manual --assignment-mode min_group"
+# vllm-router's manual recommends the global queue, and a calibration. These figures are those of timed_gpu.py.
+PROGRAM_SCHEDULING = {
+    "program_scheduling_enable_key": "auto",
+    "global_queue": True,
+    "token_capacity_per_dp_rank": AGENTS.kv_tokens,
+    "prefill_cost_model": {
+        "intercept_seconds": 0.007,
+        "linear_seconds_per_1k_tokens": 0.038,
+        "quadratic_seconds_per_1k_tokens_squared": 0.0006,
+        "decode_throughput_alpha": 0.15,
+    },
+    "decode_throughput_model": {
+        "fixed_step_seconds": 0.007,
+        "batch_step_seconds_per_request": 38e-6,
+        "context_step_seconds_per_token": 49e-9,
+    },
+}
 
 
 def kind(router: str) -> str:
@@ -72,6 +91,9 @@ def _policy(router: str) -> str:
     if program(router) == "seam":
         return ""
     flags = f"--log-level error {STICKY if kind(router) == 'smg-sticky' else CACHE_AWARE}"
+    if kind(router) == "vllm-router-programs":
+        config = json.dumps(PROGRAM_SCHEDULING, separators=(",", ":"))
+        return f"{flags} --enable-program-scheduling --program-scheduling-config-json {config}"
     return f"{flags} --load-monitor-interval 1" if program(router) == "smg" else flags
 
 
