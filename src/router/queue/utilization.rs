@@ -256,8 +256,8 @@ mod tests {
             for (sample, samples) in [(idle, 400), (half, 40)] {
                 for _ in 0..samples {
                     ms += 250;
-                    meter.smooth_loads(Mono(ms), [(key.clone(), sample)].into());
-                    meter.sampled_at = Some(Mono(ms));
+                    meter.smooth_loads(Mono(0).plus_ms(ms), [(key.clone(), sample)].into());
+                    meter.sampled_at = Some(Mono(0).plus_ms(ms));
                 }
             }
             let busy = meter.loads[&key].role_use(EngineRole::Prefill, None, 0.01).busy;
