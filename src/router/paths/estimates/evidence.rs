@@ -474,7 +474,10 @@ impl Evidence {
         let Tally { timely, reach, .. } = self.tallies.get(&part)?;
         let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
         let timely_since = timely_after(claim.events.last()?);
-        if probability < SUSPECT_PROBABILITY {
+        // A late pair is not cleared by testing each of its ends with other partners. So lower the threshold for a pair
+        // that has had no timely transfer since. It then becomes suspect sooner, and gets its own test.
+        let is_untested_pair = matches!(part, Part::Pair(_)) && timely_since == 0 && !is_runner_up;
+        if probability < SUSPECT_PROBABILITY / if is_untested_pair { 4.0 } else { 1.0 } {
             return None;
         }
         let entries = Vec::from_iter(claim.events.iter().filter_map(|(at, _)| self.entries.get(*at)));
