@@ -41,12 +41,6 @@ async fn oversized_or_malformed_requests_are_rejected_without_affecting_others()
     let chunk = [b"100000\r\n".as_slice(), &[b' '; 1 << 20], b"\r\n"].concat();
     let endless = exchange(&gateway, &format!("{post}transfer-encoding: chunked\r\n\r\n"), &chunk.repeat(40)).await;
     assert!(endless.is_empty() || endless.starts_with("HTTP/1.1 413"), "{endless}");
-    for (count, expected) in [(100, "HTTP/1.1 200"), (101, "the request has 101 headers, but the limit is 100")] {
-        let more: String = (2..count).map(|number| format!("x-{number}: y\r\n")).collect();
-        let head = format!("GET /v1/models HTTP/1.1\r\nhost: g\r\nconnection: close\r\n{more}\r\n");
-        let response = exchange(&gateway, &head, b"").await;
-        assert!(response.contains(expected), "{response}");
-    }
     let many: String = (0..2_000).map(|number| format!("x-{number}: y\r\n")).collect();
     let headers = exchange(&gateway, &format!("{post}{many}\r\n"), b"").await;
     assert!(headers.starts_with("HTTP/1.1 431"), "{headers}");

@@ -22,8 +22,6 @@ use super::request_line::without_trailing_slash;
 use super::state::{FromEngine, Gateway};
 use super::{accounting, engine_info, engine_metrics, flush, headers, intake, models, workers};
 
-/// The limit on the headers of an HTTP/1.1 request, as in Envoy.
-const MAX_HEADERS: usize = 100;
 const ANTHROPIC_REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -150,9 +148,6 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     };
     let client = authenticate(&gateway, &mut request).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
     let response = match (&method, resource, client) {
-        _ if is_http1 && request.headers().len() > MAX_HEADERS => {
-            accounting::refuse(&gateway, &id, (path, None), too_many_headers(request.headers().len()))
-        }
         _ if headers::has_passed(request.headers(), &gateway.node) => {
             let message = "routing loop detected; check that no engine's URL points to a gateway";
             GatewayError::new(StatusCode::LOOP_DETECTED, "loop", message).into_response()
@@ -240,11 +235,6 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
-}
-
-fn too_many_headers(count: usize) -> GatewayError {
-    let message = format!("the request has {count} headers, but the limit is {MAX_HEADERS}");
-    GatewayError::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "too_many_headers", message)
 }
 
 fn no_route(gateway: &Gateway, path: &str) -> GatewayError {

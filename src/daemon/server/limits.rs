@@ -5,10 +5,6 @@ use std::time::Duration;
 /// Maximum size of a request's headers, and of hyper's read buffer, in bytes.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
 
-/// The number of HTTP/1.1 headers that hyper parses. Its own 431 has no body, so this is well above the gateway's
-/// limit, whose error can then name that limit.
-pub(super) const PARSED_HEADERS: usize = 512;
-
 /// A peer is considered dead when sent bytes stay unacknowledged this long (`TCP_USER_TIMEOUT`).
 pub(super) const DEAD_PEER: Duration = Duration::from_secs(60);
 

@@ -24,7 +24,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{Admission, Place};
-use super::limits::{DEAD_PEER, HEAD_BYTES, PARSED_HEADERS};
+use super::limits::{DEAD_PEER, HEAD_BYTES};
 use super::peer::Peer;
 use super::socket::EagerEof;
 use super::state::ServerState;
@@ -152,7 +152,6 @@ impl<S: HttpService> Connections<S> {
             .timer(TokioTimer::new())
             .header_read_timeout(self.server.limits.head_timeout)
             .max_buf_size(HEAD_BYTES)
-            .max_headers(PARSED_HEADERS)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut connection = std::pin::pin!(connection);
