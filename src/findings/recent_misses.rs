@@ -84,7 +84,8 @@ mod tests {
                 misses.count(Mono(0), &"chat".parse().unwrap(), Some(model.into()), judgement);
             }
         }
-        let at = |ms| misses.causes(Mono(0).plus_ms(ms), |_| Some(0.99), |model| Some(model?.split('/').next()?.to_owned()));
+        let at =
+            |ms| misses.causes(Mono(0).plus_ms(ms), |_| Some(0.99), |model| Some(model?.split('/').next()?.to_owned()));
         assert_eq!(at(1), [("big".to_owned(), MissCause::PrefillWait)].into());
         assert_eq!(at(ONGOING_MS), BTreeMap::new());
     }

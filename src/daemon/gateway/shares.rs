@@ -46,7 +46,7 @@ impl Pool {
         self.capacity.load(Ordering::Relaxed)
     }
 
-    /// Changes the capacity. Claims keep what they hold, even if that is more.
+    /// Changes the capacity. Existing claims are not reduced.
     pub(super) fn set_capacity(&self, capacity: usize) {
         self.capacity.store(capacity, Ordering::Relaxed);
     }

@@ -193,9 +193,10 @@ impl Pace {
     fn ratio_to(&self, now: Mono, median_us: f64) -> f64 {
         let times = self.current_times_us(now);
         let [fastest_us, current_us, ..] = times[..] else { return 1.0 };
-        // The newest sample counts whatever its size, because an endpoint that seems slow gets only short prompts.
-        let newest_us = self.samples.front().map_or(fastest_us, |it| it.us(0) / it.tokens as f64);
-        let is_slow = fastest_us.min(newest_us) > median_us * MIN_RATIO;
+        // The shorter prompts since then count too, because an endpoint that seems slow gets no others.
+        let later = self.samples.iter().take_while(|it| it.tokens < COMPARABLE_TOKENS);
+        let fastest_us = later.map(|it| it.us(0) / it.tokens as f64).fold(fastest_us, f64::min);
+        let is_slow = fastest_us > median_us * MIN_RATIO;
         let is_fast = times.get(times.len() / 2).is_some_and(|us| *us < median_us / MIN_RATIO);
         if is_slow || is_fast { current_us / median_us } else { 1.0 }
     }
@@ -223,7 +224,7 @@ mod tests {
     #[test]
     fn a_short_prompt_at_the_usual_pace_ends_a_slowdown() {
         let slow = [(2_500, 400); 6];
-        assert_eq!(ratio_after(&[&slow[..], &[(1_200, 60)]].concat()), 1.0);
+        assert_eq!(ratio_after(&[&slow[..], &[(1_200, 60), (300, 30)]].concat()), 1.0);
         assert_eq!(ratio_after(&[&slow[..], &[(1_200, 200)]].concat()), 4.0);
     }
 

@@ -86,6 +86,8 @@ pub(crate) struct RequestState {
     /// The costs of serving locally and of splitting, in milliseconds. Set if the request is not split because serving
     /// locally is cheaper.
     local_costs: Option<(u64, u64)>,
+    /// The wait for prefill that it has avoided by staying local has counted toward making its prefix hot.
+    has_counted_wait: bool,
     /// All the request's engines are aggregated engines.
     is_pooled: bool,
     outcome: Outcome,
@@ -186,6 +188,7 @@ impl RequestState {
             stage: Stage::New,
             not_split: None,
             local_costs: None,
+            has_counted_wait: false,
             is_pooled: false,
             outcome: Outcome::Pending,
             expected_on: None,

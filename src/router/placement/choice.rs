@@ -216,7 +216,7 @@ impl<'a> Placer<'a> {
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt goes to the prefill
     /// engines however busy they are, because computing it on a decode engine would stall the running streams. The wait
     /// that the request would have had on a prefill engine still counts toward making its prefix hot, so that more
-    /// prefill engines come to cache it.
+    /// prefill engines come to cache it, unless the decode engine has more of the prompt cached.
     pub(crate) fn prefers_local(
         self,
         demand: &RequestProfile,
@@ -236,7 +236,7 @@ impl<'a> Placer<'a> {
         let local_us = local.cost.total_us();
         let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };
         let is_spread = matches!(prefill.prefix_use, Some(PrefixUse::Spread { .. }));
-        // A decode engine with more of the prompt has served this conversation. Its turns are no other users of the prefix.
+        // Do not count a conversation's own turns as demand for its prefix.
         let prefix_use = prefill.prefix_use.filter(|_| local.cached_tokens <= prefill.cached_tokens);
         (local_us + margin_us < split_us && !is_spread).then_some(((local_us / 1_000, split_us / 1_000), prefix_use))
     }

@@ -14,8 +14,8 @@ use crate::engines::{ByStrictness, Endpoint, EngineRole, Engines};
 
 /// The time constant of the moving averages, in milliseconds.
 const SMOOTHING_MS: f64 = 20_000.0;
-/// When clients return after this many milliseconds without requests, the averages forget the pause. They would otherwise
-/// overstate the spare capacity for a minute.
+/// When clients return after this many milliseconds without requests, the averages forget the pause. They would
+/// otherwise overstate the spare capacity for a minute.
 const PAUSE_MS: u64 = 30_000;
 /// The averages then begin with this time constant, so that a single prompt does not look like a full load.
 const FIRST_SMOOTHING_MS: f64 = 2_000.0;

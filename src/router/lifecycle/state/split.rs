@@ -39,10 +39,10 @@ impl RequestState {
         let local =
             self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.excluded.decode));
         if let Some((costs, prefix_use)) = local.flatten() {
-            let is_first_pass = self.local_costs.replace(costs).is_none();
+            self.local_costs = Some(costs);
             let step = self.aggregate(fleet, NotSplit::Short);
             // Count the wait last, and only once. The request would otherwise make its own prefix hot, and leave it.
-            if is_first_pass {
+            if !std::mem::replace(&mut self.has_counted_wait, true) {
                 fleet.record_prefix_use(prefix_use);
             }
             return step;

@@ -396,7 +396,7 @@ impl<'a> Planner<'a> {
         let probed = estimates.link_faults().keys().filter(move |pair| is_unused(pair, RECENT_MS));
         let interval_ms = |run: SlowRun| if run.count < MIN_SLOW_TRANSFERS { RECENT_MS / 10 } else { RECENT_MS / 2 };
         let slow = transfers.slow_pairs().filter(move |(pair, run)| is_unused(pair, interval_ms(*run)));
-        // A short run may be noise, so its tests count against the small `Doubt` budget.
+        // The first few slow transfers may be noise, so the low rate of the `Doubt` budget pays for their tests.
         let reason =
             |run: SlowRun| if (run.count as usize) < MIN_SAMPLES { TestReason::Doubt } else { TestReason::Routine };
         let avoided =
