@@ -85,10 +85,10 @@ pub(super) fn update(parts: &Parts, node: &NodeName, drained: &Drained, interval
 
 fn update_models(parts: &Parts, interval: Duration) {
     let cores = &parts.cores;
-    let (waiting, demand, served) = cores.router.read(|fleet, _| {
+    let (waiting, demand) = cores.router.read(|fleet, _| {
         let demand =
             fleet.demand.gauges().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
-        (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.engines.served_models())
+        (fleet.waiting_by_model(), Vec::from_iter(demand))
     });
     for (model, count) in waiting.iter().filter(|(_, count)| **count > 0) {
         parts
@@ -109,6 +109,8 @@ fn update_models(parts: &Parts, interval: Duration) {
     set("seam_gateway_cache_lifetime_seconds", |it| it.lifetime_s);
     set("seam_gateway_cache_recomputed_ratio", |it| Some(it.recomputed_share));
     set("seam_gateway_cache_waiting", |it| Some(it.waiting as f64));
+    let mut served = cores.metrics.counted_models();
+    cores.router.read(|fleet, _| served.retain(|model| fleet.engines.is_served(model)));
     cores.metrics.expire_models(interval, |model| served.contains(model));
 }
 

@@ -1,7 +1,7 @@
 //! Per-model counters and histograms, which expire with their model. This module stores and renders them itself,
 //! because the Prometheus exporter never drops a series.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -113,6 +113,11 @@ impl Metrics {
         } else {
             self.dropped("metrics");
         }
+    }
+
+    /// The models that have series.
+    pub(crate) fn counted_models(&self) -> BTreeSet<String> {
+        self.models.lock().keys().map(ToString::to_string).collect()
     }
 
     /// Drops the series of models and clients whose retention time has passed. `elapsed` is the time since the last

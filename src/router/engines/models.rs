@@ -1,6 +1,6 @@
 //! The models that the fleet serves: lists them for clients, and looks up the model of each request.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
@@ -72,11 +72,9 @@ impl Engines {
         engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
     }
 
-    /// The models and adapters that are configured, or that an engine lists.
-    pub fn served_models(&self) -> BTreeSet<String> {
-        let listed = self.listed().flat_map(|engine| &engine.status.models);
-        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
-        names.into_iter().cloned().collect()
+    /// Whether a model or an adapter is configured, or is listed by an engine.
+    pub fn is_served(&self, model: &str) -> bool {
+        self.listed().any(|engine| engine.model(model).is_some()) || self.catalog.configured.contains(model)
     }
 
     /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
@@ -171,6 +169,11 @@ impl Engines {
     /// The key of the base model that serves a request; `None` if no engine is known for it.
     pub fn pool_of(&self, demand: &RequestProfile) -> Option<u64> {
         self.iter().find(|engine| engine.serves(demand)).map(Engine::model_key)
+    }
+
+    /// The name of that base model.
+    pub fn base_model_for(&self, demand: &RequestProfile) -> Option<&str> {
+        self.iter().find(|engine| engine.serves(demand))?.base_model()
     }
 
     /// Forgets the prompts of an engine that has emptied its prefix cache.
