@@ -11,9 +11,9 @@ use super::HISTORY_MS;
 use super::series::INTERVAL_MS;
 use super::text::counted;
 
-pub(crate) const MINUTE_MS: u64 = 60_000;
+const MINUTE_MS: u64 = 60_000;
 /// A class still misses its targets if its last miss is at most this old, in milliseconds.
-pub(crate) const ONGOING_MS: u64 = 15_000;
+const ONGOING_MS: u64 = 15_000;
 /// Small counts have a longer tail than their standard deviation suggests, so a finding needs this many further misses.
 const SPARE_MISSES: f64 = 2.0;
 /// A finding leaves out a cause that has fewer than one in this many misses.
@@ -189,6 +189,15 @@ impl Attainment {
         }
     }
 
+    /// The commonest cause of the last minute's misses, among the classes that have a finding.
+    pub(crate) fn cause_of_findings(classes: &[Self]) -> Option<MissCause> {
+        let mut sum = Tally::default();
+        for class in classes.iter().filter(|class| class.diagnosis().is_some()) {
+            sum.add(&class.minute);
+        }
+        Some(sum.commonest_cause()?.0)
+    }
+
     /// Reports the requests that could not be judged. It is only a hint if the class meets its targets even without them.
     pub(crate) fn doubt(&self) -> Option<Diagnosis> {
         let Tally { requests, unjudged, .. } = self.minute;
@@ -213,7 +222,7 @@ impl Attainment {
     }
 }
 
-/// A gateway's judged requests in the last hour. Only configured classes are served, which limits their number.
+/// One model's judged requests in the last hour. Only configured classes are served, which limits their number.
 #[derive(Debug, Default)]
 pub struct Judgements(BTreeMap<WorkloadName, VecDeque<(u64, Tally)>>);
 
@@ -229,6 +238,11 @@ impl Judgements {
         if let Some((_, tally)) = intervals.back_mut() {
             tally.count(judgement);
         }
+    }
+
+    /// Whether no request has been judged in the last hour.
+    pub fn has_expired(&self, now_ms: u64) -> bool {
+        self.0.values().filter_map(VecDeque::back).all(|(start, _)| start + HISTORY_MS <= now_ms)
     }
 
     /// Returns `None` if the class has had no judged request in the last hour.

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// An estimate beyond this factor says only that the fleet is nearly idle.
 const MAX_GROWTH: f64 = 10.0;
+/// An estimate below this factor may only lag behind an overload.
+const NEARLY_FULL_GROWTH: f64 = 2.0;
 
 /// The capacity of one base model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,10 +21,10 @@ pub struct Capacity {
 
 impl Capacity {
     /// Each gateway reports the use of the whole fleet. Of several reports, this keeps the most cautious one.
-    /// `miss_causes` has the models whose strict requests are missing their targets.
+    /// `miss_cause_of` says why a model's requests are missing their targets, if they are.
     pub(crate) fn merge(
         all: impl IntoIterator<Item = ModelUse>,
-        miss_causes: &BTreeMap<String, MissCause>,
+        miss_cause_of: impl Fn(&str) -> Option<MissCause>,
     ) -> Vec<Self> {
         let mut models = BTreeMap::<String, Vec<RoleUse>>::new();
         for ModelUse { model, roles } in all {
@@ -30,38 +32,37 @@ impl Capacity {
                 models.insert(model, roles);
             }
         }
-        models.into_iter().map(|(model, roles)| Self::new(miss_causes.get(&model).copied(), model, roles)).collect()
+        models.into_iter().map(|(model, roles)| Self::new(miss_cause_of(&model), model, roles)).collect()
     }
 
     fn new(miss_cause: Option<MissCause>, model: String, mut roles: Vec<RoleUse>) -> Self {
         let mut line = format!("{model}: {}. ", uses(&roles));
         // The estimate knows only the average load, so misses that show a shortage overrule it.
-        let lacking = miss_cause.and_then(lacking_role);
-        if let Some(short) = roles.iter_mut().find(|it| lacking.is_some_and(|role| does_work_of(it.role, role))) {
+        if let Some(short) = roles.iter_mut().find(|it| miss_cause.is_some_and(|cause| shows_shortage(cause, it))) {
             short.growth = Some(short.growth.unwrap_or(1.0).min(1.0));
             let role = name(short.role);
-            line += &format!("Strict requests already miss their targets; add {role} engines, or use faster ones.");
+            line += &format!("Requests already miss their targets; add {role} engines, or use faster ones.");
         } else {
             line += &outlook(&roles);
             if miss_cause.is_some() && (1.0..f64::INFINITY).contains(&growth(&roles)) {
-                line += " The present misses have another cause than the load.";
+                line += " The current misses are not caused by load.";
             }
         }
         Self { model, roles, line }
     }
 }
 
-/// The role of which more engines would prevent such misses.
-fn lacking_role(cause: MissCause) -> Option<EngineRole> {
+/// Whether more engines of this role would prevent such misses.
+fn shows_shortage(cause: MissCause, engines: &RoleUse) -> bool {
     match cause {
-        MissCause::PrefillWait => Some(EngineRole::Prefill),
-        MissCause::DecodeWait | MissCause::SlowSteps => Some(EngineRole::Decode),
-        _ => None,
+        MissCause::PrefillWait => engines.role != EngineRole::Decode,
+        MissCause::DecodeWait => engines.role != EngineRole::Prefill,
+        // Steps are also slow on a faulty engine, and with a target that no engine can meet.
+        MissCause::SlowSteps => {
+            engines.role != EngineRole::Prefill && engines.growth.is_some_and(|factor| factor < NEARLY_FULL_GROWTH)
+        }
+        _ => false,
     }
-}
-
-fn does_work_of(engines: EngineRole, role: EngineRole) -> bool {
-    engines == role || engines == EngineRole::Both
 }
 
 fn growth(roles: &[RoleUse]) -> f64 {
@@ -121,7 +122,7 @@ mod tests {
             (Some(31.0), None, "Over 10 times the strict traffic would fit."),
             (None, None, "For more throughput, add prefill engines."),
         ] {
-            assert_eq!(Capacity::merge([model(prefill, decode)], &BTreeMap::new())[0].line, format!("{busy}{outlook}"));
+            assert_eq!(Capacity::merge([model(prefill, decode)], |_| None)[0].line, format!("{busy}{outlook}"));
         }
     }
 
@@ -130,19 +131,25 @@ mod tests {
         for (missing, cause, ending, growth) in [
             ("m", MissCause::PrefillWait, "targets; add prefill engines, or use faster ones.", [1.0, 9.0]),
             ("m", MissCause::DecodeWait, "targets; add decode engines, or use faster ones.", [6.0, 1.0]),
-            ("m", MissCause::Path, "The present misses have another cause than the load.", [6.0, 9.0]),
+            ("m", MissCause::SlowSteps, "The current misses are not caused by load.", [6.0, 9.0]),
+            ("m", MissCause::Path, "The current misses are not caused by load.", [6.0, 9.0]),
             ("other", MissCause::DecodeWait, "would fit; beyond that, add prefill engines.", [6.0, 9.0]),
         ] {
-            let it = Capacity::merge([model(Some(6.0), Some(9.0))], &[(missing.to_owned(), cause)].into()).remove(0);
+            let it = Capacity::merge([model(Some(6.0), Some(9.0))], |it| (it == missing).then_some(cause)).remove(0);
             assert!(it.line.ends_with(ending), "{}", it.line);
             assert_eq!(Vec::from_iter(it.roles.iter().filter_map(|role| role.growth)), growth);
         }
     }
 
     #[test]
+    fn slow_steps_show_a_shortage_of_decode_engines_that_are_nearly_full() {
+        let it = Capacity::merge([model(Some(1.2), Some(1.5))], |_| Some(MissCause::SlowSteps)).remove(0);
+        assert!(it.line.ends_with("add decode engines, or use faster ones."), "{}", it.line);
+    }
+
+    #[test]
     fn several_gateways_give_one_line() {
-        let all =
-            Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)], &BTreeMap::new());
+        let all = Capacity::merge([model(None, None), model(Some(2.0), None), model(Some(2.2), None)], |_| None);
         assert_eq!(Vec::from_iter(all.iter().map(|it| it.roles[0].growth)), [Some(2.0)]);
     }
 }

@@ -21,7 +21,6 @@ mod order;
 mod overview;
 pub mod pairs;
 mod paths;
-pub mod recent_misses;
 mod refusals;
 mod registry;
 mod report;

@@ -149,10 +149,13 @@ impl Overview {
         }
         let coverage = Vec::from_iter(reports.values().filter_map(|report| report.coverage.as_ref()));
         mesh.is_watching = !coverage.is_empty() && coverage.iter().all(|it| it.is_watching);
-        mesh.attainment = Attainment::merge(reports.values().flat_map(|report| report.attainment.clone()));
+        let attainment = || reports.values().map(|report| &report.attainment);
+        mesh.attainment = Attainment::merge(attainment().flat_map(BTreeMap::values).flatten().cloned());
         let model_uses = reports.values().flat_map(|report| report.model_uses.clone());
-        let miss_causes = reports.values().flat_map(|report| report.miss_causes.clone()).collect();
-        mesh.capacity = Capacity::merge(model_uses, &miss_causes);
+        mesh.capacity = Capacity::merge(model_uses, |model| {
+            let classes = attainment().filter_map(|by_model| by_model.get(model)).flatten().cloned();
+            Attainment::cause_of_findings(&Attainment::merge(classes))
+        });
         mesh.findings = Findings::of(&mesh, &reports, &drained);
         // Mark the engines that are excluded for wrong output only after the findings are built. Otherwise the findings
         // would also report these engines as down.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use seam_cores::nics::Nic;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_router::{Coverage, MissCause, ModelUse};
+use seam_router::{Coverage, ModelUse};
 use seam_types::api::{EngineLine, Unready};
 use seam_types::diagnosis::Diagnosis;
 use seam_types::model::{DecisionId, NodeName, Outcome, PathState, RailName, Reason, RequestId, WorkloadName};
@@ -77,11 +77,10 @@ pub struct Report {
     /// Why its gateway fails the readiness check, if it does.
     pub gateway_unready: Option<Unready>,
     pub readings: BTreeMap<NodeName, CellReading>,
-    /// The gateway's classes that have had judged requests in the last hour.
-    pub attainment: Vec<Attainment>,
+    /// For each base model, the classes that have had judged requests in the last hour. `""` stands for the requests
+    /// that no engine was known to serve.
+    pub attainment: BTreeMap<String, Vec<Attainment>>,
     pub model_uses: Vec<ModelUse>,
-    /// The commonest cause for each base model whose strict requests are missing their targets at this gateway.
-    pub miss_causes: BTreeMap<String, MissCause>,
 }
 
 impl Report {

@@ -71,11 +71,6 @@ impl Fleet {
         self.demand.model_uses(&self.engines, &self.queue.expected, allowance)
     }
 
-    /// The base model of the engines that list this model, adapter or alias.
-    pub fn base_model_of(&self, model: Option<&str>) -> Option<&str> {
-        self.engines.base_model_of(model)
-    }
-
     pub fn placer(&self) -> Placer<'_> {
         let Self { now, engines, health, paths, placement: history, weights, .. } = self;
         Placer { now: *now, engines, health, paths, history, weights }

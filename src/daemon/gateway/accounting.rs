@@ -123,6 +123,8 @@ pub(super) struct Accounting {
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
+    /// Empty if no engine was known to serve the request.
+    base_model: Arc<str>,
     /// Whether a keep-alive comment has been sent, which commits the response to status 200. `None` if the request
     /// cannot get such comments.
     pub(super) has_keep_alives: Option<Arc<AtomicBool>>,
@@ -133,7 +135,7 @@ impl Accounting {
         gateway: &Arc<Gateway>,
         id: &str,
         caller: &Caller,
-        (demand, is_known_model): (&RequestProfile, bool),
+        (demand, is_known_model, base_model): (&RequestProfile, bool, Arc<str>),
         span: Option<Span>,
         received: Instant,
     ) -> Self {
@@ -162,6 +164,7 @@ impl Accounting {
             route: demand.route,
             span,
             model: if is_known_model { demand.model.clone() } else { None },
+            base_model,
             has_keep_alives: None,
         }
     }
@@ -319,12 +322,8 @@ impl Accounting {
         let metrics = &self.gateway.cores.metrics;
         request.judgement = Judgement::of(request, self.class.targets, is_strict, self.has_choices);
         if let Some(judgement) = request.judgement {
-            let log = &self.gateway.log;
             let now = self.gateway.cores.clock.now().mono;
-            log.count_judgement(now, &request.workload, judgement);
-            if is_strict {
-                log.recent_misses().count(now, &request.workload, self.model.clone(), judgement);
-            }
+            self.gateway.log.count_judgement(now, &self.base_model, &request.workload, judgement);
             if let Some(cause) = judgement.cause {
                 metrics.gateway_missed(&request.workload, cause);
             }
@@ -353,6 +352,7 @@ impl Accounting {
             route: self.route,
             span: None,
             model: self.model.clone(),
+            base_model: self.base_model.clone(),
             has_keep_alives: None,
         }
     }

@@ -48,8 +48,12 @@ pub(super) async fn serve(
     }
     let span = traces::begin(&gateway, &mut caller.headers);
     request.demand.is_key_removed = caller.name.is_some();
-    let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
-    let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span, received);
+    let (is_known_model, base_model) = gateway.cores.router.read_router(|router| {
+        let is_known_model = router.fleet().prepare(&mut request.demand);
+        (is_known_model, router.fleet().engines.base_model_for(&request.demand).unwrap_or("").into())
+    });
+    let subject = (&request.demand, is_known_model, base_model);
+    let mut accounting = Accounting::open(&gateway, id, &caller, subject, span, received);
     if let Some(line) = caller.line.take_if(|line| broadcast::applies(&gateway, route, line)) {
         // Run the broadcast in its own task, so that a client's disconnect cannot leave only some of the engines
         // changed.

@@ -9,7 +9,6 @@ use seam_config::Config;
 use seam_findings::attainment::{Attainment, Goal, Judgements};
 use seam_findings::failures::{Failures, LastFailure};
 use seam_findings::pairs::TransferTimes;
-use seam_findings::recent_misses::RecentMisses;
 use seam_findings::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
 use seam_router::{Attempt, Finding, Judgement, Part, RequestRecord, is_id_of};
 use seam_types::core::Mono;
@@ -42,8 +41,8 @@ pub struct Log {
     last_arrivals: Mutex<BTreeMap<WorkloadName, u64>>,
     window: Mutex<Window>,
     series: Mutex<Series>,
-    judgements: Mutex<Judgements>,
-    recent_misses: Mutex<RecentMisses>,
+    /// By base model.
+    judgements: Mutex<BTreeMap<Arc<str>, Judgements>>,
 }
 
 impl Log {
@@ -141,24 +140,30 @@ impl Log {
         }
     }
 
-    pub(super) fn count_judgement(&self, now: Mono, class: &WorkloadName, judgement: Judgement) {
-        self.judgements.lock().unwrap_or_else(PoisonError::into_inner).count(now.ms_since(Mono(0)), class, judgement);
+    pub(super) fn count_judgement(&self, now: Mono, base_model: &Arc<str>, class: &WorkloadName, judgement: Judgement) {
+        let now_ms = now.ms_since(Mono(0));
+        let mut by_model = self.judgements.lock().unwrap_or_else(PoisonError::into_inner);
+        if !by_model.contains_key(base_model) {
+            by_model.retain(|_, judgements| !judgements.has_expired(now_ms));
+        }
+        by_model.entry(base_model.clone()).or_default().count(now_ms, class, judgement);
     }
 
-    pub(crate) fn recent_misses(&self) -> MutexGuard<'_, RecentMisses> {
-        self.recent_misses.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The attainment of the classes that are strict or have a target.
-    pub(crate) fn attainment(&self, now: Mono, config: &Config) -> Vec<Attainment> {
-        let judgements = self.judgements.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut all = Vec::new();
+    /// For each base model, the attainment of the classes that are strict or have a target.
+    pub(crate) fn attainment(&self, now: Mono, config: &Config) -> BTreeMap<String, Vec<Attainment>> {
+        let by_model = self.judgements.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = BTreeMap::<String, Vec<Attainment>>::new();
         for class in config.workloads() {
             let targets = config.class_targets(&class.name);
             let [ttft_ms, tpot_ms] = [targets.ttft_us, targets.tpot_us].map(|us| us.map(|us| us as f64 / 1e3));
             let goal = config.target_share(&class.name).map(|share| Goal { ttft_ms, tpot_ms, share });
-            if goal.is_some() || class.is_strict() {
-                all.extend(judgements.attainment(now.ms_since(Mono(0)), &class.name, goal));
+            if goal.is_none() && !class.is_strict() {
+                continue;
+            }
+            for (model, judgements) in by_model.iter() {
+                if let Some(attainment) = judgements.attainment(now.ms_since(Mono(0)), &class.name, goal) {
+                    all.entry(model.to_string()).or_default().push(attainment);
+                }
             }
         }
         all

@@ -76,15 +76,7 @@ impl Service {
         let nics = inner.parts.nics.borrow().clone();
         if let Some(gateway) = inner.parts.gateway.get() {
             report.gateway_unready = gateway.why_unready(cores, &config);
-            let now = cores.clock.now().mono;
-            report.attainment = inner.parts.gateway_log.attainment(now, &config);
-            // A copy, so that requests which end meanwhile do not wait for the router's lock.
-            let misses = inner.parts.gateway_log.recent_misses().clone();
-            report.miss_causes = misses.causes(
-                now,
-                |class| config.target_share(class),
-                |model| cores.router.read(|fleet, _| fleet.base_model_of(model).map(str::to_owned)),
-            );
+            report.attainment = inner.parts.gateway_log.attainment(cores.clock.now().mono, &config);
             report.model_uses = cores.router.read(|fleet, _| fleet.model_uses(1.0 - config.highest_target_share()));
         }
         Ok(Report {

@@ -142,3 +142,22 @@ fn a_nic_that_makes_paths_unusable_has_the_alert_that_fires() {
         assert_eq!(Vec::from_iter(mesh.findings.iter().map(|it| it.alert.as_deref())), [Some(expected)]);
     }
 }
+
+#[test]
+fn the_misses_of_all_gateways_overrule_the_capacity_of_their_own_model_only() {
+    let report = || {
+        let class = |requests: u64, misses: u64| {
+            let tally = json!({"requests": requests, "misses": {"prefill_wait": misses}});
+            let goal = json!({"ttft_ms": 450.0, "tpot_ms": null, "share": 0.99});
+            json!([{"class": "chat", "goal": goal, "minute": tally, "hour": tally, "has_recent_miss": true}])
+        };
+        let roles = json!([{"role": "prefill", "busy": 0.2, "strict": 0.2, "growth": 4.0}]);
+        json!({
+            "attainment": {"big": class(2, 2), "small": class(200, 1)},
+            "model_uses": [{"model": "big", "roles": roles}, {"model": "small", "roles": roles}],
+        })
+    };
+    let outlooks = |mesh: Overview| Vec::from_iter(mesh.capacity.iter().map(|it| it.line.contains("would fit")));
+    assert_eq!(outlooks(mesh([("g0", report())])), [true, true]);
+    assert_eq!(outlooks(mesh([("g0", report()), ("g1", report())])), [false, true]);
+}
