@@ -17,11 +17,13 @@ const FAULT_SHARE: f64 = 0.09;
 const MIN_DOUBT_RATE: f64 = 32.0;
 /// Like `MIN_DOUBT_RATE`, but for `Fault` and `Routine` tests together.
 const MIN_FAULT_RATE: f64 = 512.0;
+/// The debt limit for `Doubt` tests, in tokens. It equals 5 tests of the smallest regular size, which a quiet fleet
+/// needs to tell a faulty pair from its two ends.
+const DOUBT_BURST: f64 = 10_240.0;
 /// The debt limit for `Fault` tests, in tokens. It equals 16 tests of the smallest regular size.
 const FAULT_BURST: f64 = 32_768.0;
-/// The debt limit for `Doubt` tests, and that for `Routine` tests, in tokens. It equals 2 tests of the smallest regular
-/// size.
-const SMALL_BURST: f64 = 4_096.0;
+/// The debt limit for `Routine` tests, in tokens. It equals 2 tests of the smallest regular size.
+const ROUTINE_BURST: f64 = 4_096.0;
 /// The cost multiplier for a test whose prompt cannot be cached and must be computed each time. GPU time is scarcer
 /// than bandwidth.
 pub(crate) const FULL_PREFILL_WEIGHT: u64 = 3;
@@ -85,11 +87,11 @@ impl Budget {
 
     pub(crate) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
-            TestReason::Doubt => self.doubt_debt < SMALL_BURST,
+            TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
             // Gateways divide the debt limit among themselves, but each keeps at least half of it. Gateways that find a
             // fault at the same time duplicate each other's first tests.
             TestReason::Fault => self.fault_debt < FAULT_BURST * self.own_share().max(0.5),
-            TestReason::Routine => self.routine_debt < SMALL_BURST * self.own_share(),
+            TestReason::Routine => self.routine_debt < ROUTINE_BURST * self.own_share(),
         }
     }
 
