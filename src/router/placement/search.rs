@@ -125,8 +125,10 @@ impl<'a> Placer<'a> {
             return Some(pick);
         }
         let Some(last_block) = pick.last_cached_block else { return Some(pick) };
-        let us = pick.cost.handicap_us().saturating_sub(least_load_us);
-        if us > 0 && self.history.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
+        let compute_us = pick.cached_tokens * pick.endpoint.pace.usual_us;
+        // It takes two requests to make a prefix hot, because the wait of one does not show that the prefix is shared.
+        let us = pick.cost.handicap_us().saturating_sub(least_load_us).min(compute_us.div_ceil(2));
+        if us > 0 && self.history.affinity.is_hot(last_block, compute_us) {
             let other = self.scan(search, (pick.cached_tokens, may_join_queue), engines)?.pick;
             if other.cached_tokens < pick.cached_tokens {
                 return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });

@@ -26,7 +26,7 @@ fn an_explanation_names_the_terms_and_what_they_came_from() {
     let mut gateway = measured_pool(100);
     gateway.start(&runs(&[('a', 6_000)]));
     let expected = "lowest cost of 2: 765 ms = queue 203 + compute 103 + cache 413 + stall 6 + batch 40, \
-        with 1 requests, \
+        with a batch of 1, \
                     2032 tokens queued at 10000 a second, 3968 of 5000 cached";
     assert_eq!(why(&mut gateway, &runs(&[('a', 4_000), ('z', 1_000)])), expected);
 }
