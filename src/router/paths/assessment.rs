@@ -16,7 +16,7 @@ use super::part::{Part, Path, Side};
 use super::scales::{HANGS_AFTER_MS, LARGE_TOKENS, MAX_BESIDE};
 use crate::placement::SUSPICION_US;
 pub(crate) use costs::Penalty;
-use costs::penalty_of_link;
+use costs::{AMBIGUITY_US, penalty_of_link};
 
 /// A request's requirements for its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -99,6 +99,8 @@ impl Paths {
             fixed_us: link.map_or(0, |fault| penalty_of_link(fault, needs.limits)),
         };
         let mut of_gray_link = Penalty::default();
+        let mut is_sender_late = false;
+        let mut is_receiver_late = false;
         for exposure in self.estimates.exposures(path).filter(counts) {
             let Exposure { part, suspect, condition, .. } = exposure;
             assessment.condition = assessment.condition.max(condition);
@@ -118,10 +120,15 @@ impl Paths {
                 Some(Side::Decode) | None => &mut of_rest,
             };
             *sum = sum.max(self.penalty_of(exposure, needs));
+            is_sender_late |= part.side() == Some(Side::Prefill) && suspect.was_late_on(path);
+            is_receiver_late |= part.side() == Some(Side::Decode) && suspect.was_late_on(path);
         }
         // Add the fixed costs instead of taking their maximum. The cost of one end is the same on all paths of that
         // end. If it were the largest, the maximum would make those paths look equally good.
-        let fixed_us = of_sender.fixed_us + of_gray_link.fixed_us + of_rest.fixed_us;
+        let mut fixed_us = of_sender.fixed_us + of_gray_link.fixed_us + of_rest.fixed_us;
+        if assessment.condition == PathCondition::Suspect && is_sender_late && is_receiver_late {
+            fixed_us += AMBIGUITY_US;
+        }
         assessment.penalty = Penalty { fixed_us, ..of_sender.max(of_gray_link).max(of_rest) };
         assessment
     }

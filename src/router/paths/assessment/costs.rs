@@ -20,6 +20,9 @@ const CLASS_WEIGHT: f64 = 3.0;
 /// [`REFUSED_MS`]. The cost scales with the delay, so that a request does not queue for seconds to avoid a
 /// stall of milliseconds.
 const REFUSED_WEIGHT: f64 = 10.0;
+/// The extra cost, in microseconds, of a path that has been late and whose two ends are both suspect. Another transfer
+/// on that path could not show which end is at fault.
+pub(super) const AMBIGUITY_US: u64 = SUSPICION_US / 10;
 
 /// The extra cost of a path compared with a healthy one, in microseconds. It has a per-token and a fixed component.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
