@@ -1,6 +1,7 @@
 //! Reports the outcomes of transfers. An overdue transfer is reported while it is still in flight, and the report is
 //! revised when it ends.
 
+use seam_cores::lateness::WORK_FACTOR;
 use seam_types::core::Mono;
 
 use super::inquiries::Question;
@@ -154,7 +155,9 @@ impl Transfers {
     }
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
-        late.is_confirmed &= late.is_lost() || !self.is_starved();
+        // The allowance for long steps is capped, so they may also explain a delay beyond it.
+        let may_be_steps = WORK_FACTOR * transfer.long_steps_ms() >= late.took.as_millis() as u64;
+        late.is_confirmed &= late.is_lost() || !self.is_starved() && !may_be_steps;
         self.check_for_blocker(transfer.since.plus(late.took), transfer);
         let outcome = match transfer.late() {
             None => Outcome::Late(late),
