@@ -143,7 +143,7 @@ fn advice(cause: MissCause) -> &'static str {
         MissCause::DecodeWait => "add an engine that generates responses, or raise the engines' limit on sessions",
         MissCause::Path => "run seamctl paths --all, and check the network between the slowest pairs",
         MissCause::Retry => "run seamctl engines, and read the log of the engine that fails",
-        MissCause::SlowSteps => "add an engine that generates responses, unless seamctl engines shows a slow one",
+        MissCause::SlowSteps => "add an engine that generates responses, unless one is slow or keeps pausing",
         MissCause::Upload => "check the network between the clients and the gateway",
         MissCause::Failure | MissCause::Other => "run seamctl explain with the x-request-id of such a request",
     }

@@ -509,6 +509,7 @@ impl Core for Router {
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     fleet.end_handover(request, Ending::Arrived);
+                    state.note_long_steps(fleet);
                     state.start_response(&mut fleet.dispatcher(None));
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
                 }

@@ -15,6 +15,7 @@ HEADLINE = re.compile(
     r"|(?:from (?P<source>\S+(?: rank \d+)?) )?(?:to (?P<target>\S+(?: rank \d+)?) )?"
     r")are \w+"
 )
+BLAMES_TRANSFERS = "the cause was the KV transfer"
 KINDS = ("exact", "partial", "broad", "wrong", "other")
 
 
@@ -43,6 +44,8 @@ def figures(fleet: Fleet, polls: list[Poll]) -> dict[str, Any]:
         """Records one gateway's findings, and returns the faulty parts that they name exactly."""
         parts = set[str]()
         for text in texts:
+            if BLAMES_TRANSFERS in text and not fleet.scenario.fault:
+                first_seen["wrong"].setdefault(BLAMES_TRANSFERS, (at, text))
             found = HEADLINE.search(text)
             # A finding stays the same when only its symptom or its figures change.
             key = found["subject"] if found else re.sub(r"(?<![\w.])\d[\d.,]*", "N", text)[:90]

@@ -2,6 +2,7 @@
 
 use std::ops::Not;
 
+use seam_cores::lateness::WORK_FACTOR;
 use seam_types::model::coded;
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +35,9 @@ pub struct Congestion {
     /// A copy has served the request, because the KV transfer of the original was overdue.
     #[serde(skip_serializing_if = "Not::not")]
     pub was_transfer_overdue: bool,
+    /// The time that the decode endpoint may have spent in long steps before the first token, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub long_steps_ms: Option<u64>,
 }
 
 coded!(
@@ -174,7 +178,7 @@ impl Judgement {
 
 /// Attributes each stage of the first token to a cause, and returns the cause with the most time.
 fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
-    let Congestion { compute_ms, queued_for, was_decode_full, was_path_gray, was_transfer_overdue } =
+    let Congestion { compute_ms, queued_for, was_decode_full, was_path_gray, was_transfer_overdue, long_steps_ms } =
         request.congestion;
     let stages = &request.stage_ms;
     let prompt_ms = stages.slices.unwrap_or(0.0) + stages.prefill.unwrap_or(0.0);
@@ -194,7 +198,9 @@ fn cause_of_late_start(request: &RequestRecord, limit_ms: f64) -> MissCause {
         MissCause::PrefillWait
     };
     let cause_of_step = if was_decode_full { MissCause::DecodeWait } else { MissCause::SlowSteps };
-    let cause_of_transfer = if is_pushed || was_decode_full && !was_path_gray {
+    // An engine notices a KV cache only between steps, and the polls have not yet shown the last of those.
+    let may_be_steps = long_steps_ms.is_some_and(|ms| stages.transfer <= Some(WORK_FACTOR as f64 * ms as f64));
+    let cause_of_transfer = if is_pushed || (was_decode_full || may_be_steps) && !was_path_gray {
         cause_of_step
     } else if request.prefill_awaits_transfer() && !was_path_gray {
         // Such a prefill engine notices the end of a transfer only between batches, so its figure includes the next one.
@@ -364,6 +370,8 @@ mod tests {
                 PrefillWait,
             ),
             (StageTimes { transfer: long, ..usual }, idle, Path),
+            (StageTimes { transfer: long, ..usual }, Congestion { long_steps_ms: Some(400), ..idle }, SlowSteps),
+            (StageTimes { transfer: long, ..usual }, Congestion { long_steps_ms: Some(100), ..idle }, Path),
             (
                 StageTimes { prefill: Some(400.0), transfer: Some(65.0), ..usual },
                 Congestion { compute_ms: Some(390.0), ..idle },

@@ -29,6 +29,7 @@ impl RequestState {
     /// Notes the state of the endpoint that generates the response. Call this after reserving its session.
     pub(super) fn note_responder(&mut self, fleet: &Fleet, prefill: Option<&Target>, target: &Target) {
         let Some(endpoint) = fleet.engines.endpoint(target.endpoint) else { return };
+        self.trail.earlier_long_steps_ms = endpoint.fetches.long_step_ms;
         let congestion = &mut self.trail.congestion;
         // An engine also reports a queue while other prompts use up its steps.
         let others_ms = (endpoint.owed_us(fleet.now) / 1_000) as f64 - congestion.compute_ms.unwrap_or(0.0);
@@ -36,6 +37,17 @@ impl RequestState {
         congestion.was_decode_full = endpoint.may_queue(self.demand.tokens) && !is_behind_prompts;
         congestion.was_path_gray = !self.trail.faults.accepted.is_empty()
             && prefill.is_some_and(|from| fleet.path_health(from.endpoint, target.endpoint).state.is_degraded());
+    }
+
+    /// Notes the long steps that the responding endpoint has reported meanwhile, and one of its usual pauses for those
+    /// that it has yet to report. Call this when the response begins.
+    pub(crate) fn note_long_steps(&mut self, fleet: &Fleet) {
+        let Some(endpoint) = self.responder().and_then(|target| fleet.engines.endpoint(target.endpoint)) else {
+            return;
+        };
+        let reported_ms = endpoint.fetches.long_step_ms.saturating_sub(self.trail.earlier_long_steps_ms);
+        let usual_ms = endpoint.speed.pauses.map_or(0, |pauses| pauses.ms.into());
+        self.trail.congestion.long_steps_ms = Some(reported_ms.saturating_add(usual_ms)).filter(|ms| *ms > 0);
     }
 
     /// The role whose capacity the request waits for. It is found once, when the request first waits.

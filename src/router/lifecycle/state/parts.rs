@@ -109,6 +109,8 @@ pub(super) struct Trail {
     /// What was known to be faulty when the endpoints of the last attempt were chosen.
     pub(super) faults: KnownFaults,
     pub(super) congestion: Congestion,
+    /// The responding endpoint's total of long steps when the request was sent there, in milliseconds.
+    pub(super) earlier_long_steps_ms: u64,
     pub(super) attempt_count: u32,
     pub(super) is_traced: bool,
 }
