@@ -136,7 +136,8 @@ fn allowed(requests: u64, share: Option<f64>) -> f64 {
     share.map_or(ALLOWANCE_WITHOUT_TARGET, |share| 1.0 - share) * requests as f64
 }
 
-fn advice(cause: MissCause) -> &'static str {
+/// The action against misses with this cause.
+pub fn advice(cause: MissCause) -> &'static str {
     match cause {
         MissCause::LongPrompt => "give such prompts a class with a longer ttft_target, or use faster prefill engines",
         MissCause::PrefillWait => "add an engine that computes prompts, or move offline work to the class batch",

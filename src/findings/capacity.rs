@@ -92,8 +92,8 @@ fn outlook(roles: &[RoleUse]) -> String {
     } else if factor >= 1.0 {
         format!("About {factor:.1} times the strict traffic would fit; beyond that, {add}.")
     } else {
-        // The factor is based on what was served, so it understates an overload.
-        format!("The strict traffic is more than fits; {add}, or use faster ones.")
+        // No finding shows an overload, so the estimate may be too cautious.
+        format!("No more strict traffic is likely to fit; {add}, or use faster ones.")
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
         let busy = "m: prefill 89 % busy (30 % strict), decode 35 % busy (25 % strict). ";
         for (prefill, decode, outlook) in [
             (Some(2.31), Some(3.0), "About 2.3 times the strict traffic would fit; beyond that, add prefill engines."),
-            (Some(2.31), Some(0.8), "The strict traffic is more than fits; add decode engines, or use faster ones."),
+            (Some(2.31), Some(0.8), "No more strict traffic is likely to fit; add decode engines, or use faster ones."),
             (Some(31.0), None, "Over 10 times the strict traffic would fit."),
             (None, None, "For more throughput, add prefill engines."),
         ] {

@@ -71,7 +71,7 @@ enum Command {
     Experiments(experiments::Experiments),
     /// Regenerate the evaluation results under outputs/, byte for byte.
     Evaluate(experiments::Evaluate),
-    /// Replay a trace, or the journals of gateways and agents, against other policies.
+    /// Report what happened from journals, or replay them or a trace against other policies.
     Replay(replay::Replay),
     /// Print or verify agents' journals without replaying them.
     #[command(subcommand)]

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::exit::{Failure, print, print_json};
 use crate::findings::{first_and_others, repeats_a_finding};
 use crate::mesh::{self, Scope, with_timeout};
-use crate::paint::printable;
+use crate::paint::{one_line, printable};
 use crate::query::QueryFlags;
 use crate::table::{bytes, count, or_dash, pairs, paragraph, role_name, span};
 use crate::{engines, targets};
@@ -107,7 +107,10 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
     let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
     let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !repeats_a_finding(mesh, note));
     problems.extend(status.notes.iter().filter(is_news).map(|note| note_line(note)));
-    let targets = mesh.as_ref().map(targets::text).unwrap_or_default();
+    let mut targets = String::new();
+    if let Some(mesh) = &mesh {
+        targets = targets::text(mesh) + &recent_miss(&client, mesh).await.unwrap_or_default();
+    }
     let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
     let traffic = if is_watching { "" } else { &traffic };
     let findings = checks.as_ref().map_or(&[][..], |checks| &checks.findings);
@@ -168,6 +171,16 @@ fn headline(
         return format!("{state}.");
     }
     format!("{state}.{cause} {}.", engines::summary(engines))
+}
+
+/// Names a request for `seamctl explain`, from the class with the most misses in the last minute.
+async fn recent_miss(client: &Client, mesh: &Overview) -> Option<String> {
+    let classes = mesh.attainment.iter().filter(|it| it.minute.missed() > 0);
+    let class = &classes.max_by_key(|it| it.minute.missed())?.class;
+    let path = format!("/v1/mesh/traffic?minutes=1&class={class}");
+    let traffic = with_timeout(client.get::<MeshTraffic>(&path)).await.ok()?;
+    let missed = traffic.requests.iter().find(|it| it.judgement.is_some_and(|judgement| judgement.cause.is_some()))?;
+    Some(format!("One recent miss of {class} is the request {}.\n\n", one_line(&missed.request_id)))
 }
 
 /// Formats the last minute of traffic through all gateways of the mesh.

@@ -15,7 +15,8 @@ pub(crate) fn text(mesh: &Overview) -> String {
     for class in &mesh.attainment {
         if let Some(goal) = class.goal {
             let cause = or_dash(class.hour.commonest_cause().map(|(cause, _)| cause.words()));
-            rows.push([class.class.to_string(), targets(goal), met(&class.minute), met(&class.hour), cause]);
+            let [minute, hour] = [&class.minute, &class.hour].map(|tally| met(tally, goal.share));
+            rows.push([class.class.to_string(), targets(goal), minute, hour, cause]);
         }
     }
     let mut text = String::new();
@@ -42,7 +43,21 @@ pub(crate) fn percent(share: f64) -> String {
     format!("{} %", (share * 1e6).round() / 1e4)
 }
 
-/// The share of requests that have met their targets, and their number.
-pub(crate) fn met(tally: &Tally) -> String {
-    or_dash(tally.percent().map(|percent| format!("{percent} of {}", tally.requests)))
+/// The share of requests that have met their targets, their number, and whether that is less than `share`.
+pub(crate) fn met(tally: &Tally, share: f64) -> String {
+    let verdict = if tally.is_below(Some(share)) { ", too few" } else { "" };
+    or_dash(tally.percent().map(|percent| format!("{percent} of {}{verdict}", tally.requests)))
+}
+
+#[cfg(test)]
+mod tests {
+    use seam_router::MissCause;
+
+    use super::*;
+
+    #[test]
+    fn a_share_below_its_target_is_marked() {
+        let tally = Tally { requests: 1_000, misses: [(MissCause::PrefillWait, 18)].into(), ..Tally::default() };
+        assert_eq!([met(&tally, 0.99), met(&tally, 0.98)], ["98.2 % of 1000, too few", "98.2 % of 1000"]);
+    }
 }

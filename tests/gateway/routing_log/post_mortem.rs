@@ -33,8 +33,9 @@ async fn the_journal_tells_what_the_running_gateway_has_told() {
     for command in ["status", "status --all"] {
         let status = live(&gateway, command).await;
         assert!(status.contains(MISSED) && !status.contains("all well"), "{status}");
-        assert!(status.contains(" 0 % of 5") && status.contains(" 100 % of 5"), "{status}");
+        assert!(status.contains(" 0 % of 5, too few") && status.contains(" 100 % of 5 "), "{status}");
     }
+    assert!(live(&gateway, "status").await.contains("One recent miss of chat is the request request-"));
     let explained = live(&gateway, "explain request-0").await;
     let times = explained.lines().find(|line| line.contains("it missed its ttft_target because of")).unwrap();
     let drained = gateway.engines().await.into_iter().find(|it| it.url == first.url()).unwrap();
@@ -48,6 +49,7 @@ async fn the_journal_tells_what_the_running_gateway_has_told() {
     for expected in [MISSED, "cables", " was dead for ", " 0 % of 5", " 100 % of 5"] {
         assert_eq!(report.matches(expected).count(), 1, "{expected}: {report}");
     }
+    assert!(report.contains(" was the request request-") && report.contains(". For fewer misses, "), "{report}");
     assert!(!report.contains("steps") && seamctl(journal.path(), "replay --verbose").1.contains("steps"));
     assert!(seamctl(journal.path(), "replay --explain request-0").1.contains(times));
 

@@ -1,5 +1,6 @@
 //! The report with which `seamctl replay` of journals begins.
 
+use seam_findings::attainment::advice;
 use seam_lab::replay::journal::{History, utc};
 use seam_lab::replay::routing::{ClassTotal, Incident, IncidentKind, PostMortem, RoutingLogs};
 use seam_lab::timeline::{Options, Timeline};
@@ -70,6 +71,14 @@ pub(super) fn text(report: &PostMortem, has_gateways: bool) -> String {
         text += "\n";
         text += &unwrapped(["class", "requests", "failed", "should meet", "met", "commonest miss"], rows);
     }
+    for (name, class) in &report.classes {
+        if let Some((cause, _)) = class.judged.commonest_cause()
+            && let Some((_, id)) = &class.slowest_miss
+        {
+            text += &format!("The slowest miss of {name} was the request {}. ", one_line(id));
+            text += &format!("For fewer misses, {}.\n", advice(cause));
+        }
+    }
     text
 }
 
@@ -90,7 +99,7 @@ fn row(name: &str, class: &ClassTotal) -> [String; 6] {
         class.requests.to_string(),
         class.failed.to_string(),
         class.target_share.map_or_else(|| "no target".to_owned(), percent),
-        or_dash(class.target_share.map(|_| met(&class.judged))),
+        or_dash(class.target_share.map(|share| met(&class.judged, share))),
         or_dash(class.judged.commonest_cause().map(|(cause, _)| cause.words())),
     ]
 }

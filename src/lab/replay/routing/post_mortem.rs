@@ -61,6 +61,9 @@ pub struct ClassTotal {
     /// `None` if the class had no target.
     pub target_share: Option<f64>,
     pub judged: Tally,
+    /// The longest time to a response among the requests that missed, in milliseconds, and that request's id.
+    #[serde(skip)]
+    pub slowest_miss: Option<(f64, String)>,
     #[serde(skip)]
     intervals: BTreeMap<u64, Tally>,
 }
@@ -183,6 +186,10 @@ impl PostMortem {
                 if let Some(judgement) = record.judgement {
                     class.judged.count(judgement);
                     class.intervals.entry(record.ts - record.ts % INTERVAL_MS).or_default().count(judgement);
+                    let ms = record.first_byte_ms.or(record.total_ms).unwrap_or(0.0);
+                    if judgement.cause.is_some() && class.slowest_miss.as_ref().is_none_or(|(most, _)| ms > *most) {
+                        class.slowest_miss = Some((ms, record.request_id));
+                    }
                 }
             }
             RoutingEntry::Request { .. } => {}
