@@ -44,7 +44,8 @@ def figures(fleet: Fleet, polls: list[Poll]) -> dict[str, Any]:
         """Records one gateway's findings, and returns the faulty parts that they name exactly."""
         parts = set[str]()
         for text in texts:
-            if BLAMES_TRANSFERS in text and not fleet.scenario.fault:
+            # A handshake of seconds does make a transfer that long.
+            if BLAMES_TRANSFERS in text and not fleet.scenario.fault and not fleet.scenario.handshake_s:
                 first_seen["wrong"].setdefault(BLAMES_TRANSFERS, (at, text))
             found = HEADLINE.search(text)
             # A finding stays the same when only its symptom or its figures change.
