@@ -215,11 +215,11 @@ impl Attainment {
     }
 
     /// Describes misses that are too few for a finding, but too many to say that all is well.
-    pub(crate) fn shortfall(&self) -> Option<String> {
-        if !self.minute.is_below(Some(self.goal?.share)) {
+    pub fn minor_misses(&self) -> Option<Diagnosis> {
+        if !self.minute.is_below(Some(self.goal?.share)) || self.diagnosis().is_some() {
             return None;
         }
-        Some(self.minute.diagnosis(&self.class, true, " in the last minute")?.line)
+        self.minute.diagnosis(&self.class, true, " in the last minute")
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(at(&all, 20_000, None).diagnosis(), None);
         count(&mut all, 70_000, 100, None);
         let later = at(&all, 70_000, GOAL);
-        assert_eq!((later.diagnosis(), later.shortfall()), (None, None));
+        assert_eq!((later.diagnosis(), later.minor_misses()), (None, None));
         assert_eq!((later.minute.percent().unwrap(), later.hour.percent().unwrap()), ("100 %".into(), "83.3 %".into()));
         assert_eq!(all.attainment(70_000 + HISTORY_MS, &later.class, GOAL), None);
     }
@@ -348,7 +348,8 @@ mod tests {
         for minute in 0..20 {
             count(&mut all, minute * MINUTE_MS, 38, None);
             count(&mut all, minute * MINUTE_MS, 2, Some(MissCause::Retry));
-            assert!(at(&all, minute * MINUTE_MS, GOAL).shortfall().is_some());
+            let now = at(&all, minute * MINUTE_MS, GOAL);
+            assert_ne!(now.minor_misses().is_some(), now.diagnosis().is_some());
             assert_eq!(at(&all, minute * MINUTE_MS, GOAL).diagnosis().is_some(), minute > 2);
         }
     }

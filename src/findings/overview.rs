@@ -208,8 +208,8 @@ impl Overview {
         if let Some(finding) = self.findings.iter().find(is_not_well) {
             return finding.text.clone();
         }
-        if let Some(shortfall) = self.attainment.iter().find_map(Attainment::shortfall) {
-            return format!("no fault is known, but {shortfall}{}", self.missing_reports_note());
+        if let Some(misses) = self.attainment.iter().find_map(Attainment::minor_misses) {
+            return format!("no fault is known, but {}{}", misses.line, self.missing_reports_note());
         }
         let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
         let checked = coverage.iter().filter_map(|it| Some((it.engines, it.passed_within_ms?))).max();

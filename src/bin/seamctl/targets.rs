@@ -1,7 +1,7 @@
 //! The classes' attainment and the models' capacity, as `status` and `top` show them.
 
 use seam_findings::Overview;
-use seam_findings::attainment::{Goal, Tally};
+use seam_findings::attainment::{Attainment, Goal, Tally};
 
 use crate::paint::one_line;
 use crate::table::{or_dash, unwrapped};
@@ -22,6 +22,9 @@ pub(crate) fn text(mesh: &Overview) -> String {
     let mut text = String::new();
     if !rows.is_empty() {
         text = unwrapped(["class", "targets", "met, last minute", "met, last hour", "commonest miss"], rows) + "\n";
+    }
+    for found in mesh.attainment.iter().filter_map(Attainment::minor_misses) {
+        text += &format!("{}.\n", one_line(&found.to_string()));
     }
     for model in mesh.capacity.iter().take(MAX_MODELS) {
         text += &format!("Capacity of {}\n", one_line(&model.line));
@@ -45,7 +48,7 @@ pub(crate) fn percent(share: f64) -> String {
 
 /// The share of requests that have met their targets, their number, and whether that is less than `share`.
 pub(crate) fn met(tally: &Tally, share: f64) -> String {
-    let verdict = if tally.is_below(Some(share)) { ", too few" } else { "" };
+    let verdict = if tally.is_below(Some(share)) { ", below target" } else { "" };
     or_dash(tally.percent().map(|percent| format!("{percent} of {}{verdict}", tally.requests)))
 }
 
@@ -58,6 +61,6 @@ mod tests {
     #[test]
     fn a_share_below_its_target_is_marked() {
         let tally = Tally { requests: 1_000, misses: [(MissCause::PrefillWait, 18)].into(), ..Tally::default() };
-        assert_eq!([met(&tally, 0.99), met(&tally, 0.98)], ["98.2 % of 1000, too few", "98.2 % of 1000"]);
+        assert_eq!([met(&tally, 0.99), met(&tally, 0.98)], ["98.2 % of 1000, below target", "98.2 % of 1000"]);
     }
 }

@@ -33,7 +33,7 @@ async fn the_journal_tells_what_the_running_gateway_has_told() {
     for command in ["status", "status --all"] {
         let status = live(&gateway, command).await;
         assert!(status.contains(MISSED) && !status.contains("all well"), "{status}");
-        assert!(status.contains(" 0 % of 5, too few") && status.contains(" 100 % of 5 "), "{status}");
+        assert!(status.contains(" 0 % of 5, below target") && status.contains(" 100 % of 5 "), "{status}");
     }
     assert!(live(&gateway, "status").await.contains("One recent miss of chat is the request request-"));
     let explained = live(&gateway, "explain request-0").await;
