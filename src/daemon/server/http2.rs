@@ -48,8 +48,6 @@ pub(super) type Handler =
 struct Streams {
     admission: Admission,
     tasks: TaskTracker,
-    /// Cancelled by the first request.
-    is_used: CancellationToken,
     /// Set by each request, and cleared by the check for idleness.
     is_recently_used: Arc<AtomicBool>,
     is_closed: CancellationToken,
@@ -71,7 +69,6 @@ impl Streams {
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams {
     fn execute(&self, stream: F) {
-        self.is_used.cancel();
         self.is_recently_used.store(true, Ordering::Relaxed);
         // Dropping a stream resets it.
         let Some(place) = self.admission.admit() else { return };
@@ -156,12 +153,18 @@ pub(super) async fn serve(
     let streams = Streams {
         admission,
         tasks: TaskTracker::new(),
-        is_used: CancellationToken::new(),
         is_recently_used: Arc::default(),
         is_closed: CancellationToken::new(),
     };
     let _ends_streams = streams.is_closed.clone().drop_guard();
-    let service = service_fn(move |request| handler(with_host(request)).map_ok(|response| response.map(Watched::new)));
+    let has_responded = CancellationToken::new();
+    let service = service_fn(|request| {
+        let has_responded = has_responded.clone();
+        handler(with_host(request)).map_ok(move |response| {
+            has_responded.cancel();
+            response.map(Watched::new)
+        })
+    });
     let connection = Builder::new(streams.clone())
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
@@ -169,9 +172,9 @@ pub(super) async fn serve(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .serve_connection(TokioIo::new(transport), service);
     let mut connection = std::pin::pin!(connection);
-    // When the server is stopping but still accepts connections, send GOAWAY only after the connection's first request.
-    // Otherwise the client would reconnect in a loop.
-    let notice = async { tokio::join!(stopping.cancelled(), streams.is_used.cancelled()) };
+    // When the server is stopping but still accepts connections, send GOAWAY only after the connection's first response.
+    // Otherwise the client would reconnect in a loop, and hyper's client fails a request that it has only just sent.
+    let notice = async { tokio::join!(stopping.cancelled(), has_responded.cancelled()) };
     tokio::select! {
         _ = connection.as_mut() => return,
         () = streams.idle_for(server.limits.head_timeout) => {}
