@@ -149,11 +149,12 @@ impl Overview {
         }
         let coverage = Vec::from_iter(reports.values().filter_map(|report| report.coverage.as_ref()));
         mesh.is_watching = !coverage.is_empty() && coverage.iter().all(|it| it.is_watching);
-        let attainment = || reports.values().map(|report| &report.attainment);
-        mesh.attainment = Attainment::merge(attainment().flat_map(BTreeMap::values).flatten().cloned());
+        let attainment = Vec::from_iter(reports.values().map(|report| &report.attainment));
+        mesh.attainment =
+            Attainment::merge(attainment.iter().flat_map(|by_model| by_model.values()).flatten().cloned());
         let model_uses = reports.values().flat_map(|report| report.model_uses.clone());
         mesh.capacity = Capacity::merge(model_uses, |model| {
-            let classes = attainment().filter_map(|by_model| by_model.get(model)).flatten().cloned();
+            let classes = attainment.iter().filter_map(|by_model| by_model.get(model)).flatten().cloned();
             Attainment::cause_of_findings(&Attainment::merge(classes))
         });
         mesh.findings = Findings::of(&mesh, &reports, &drained);

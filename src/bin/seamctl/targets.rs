@@ -15,7 +15,8 @@ pub(crate) fn text(mesh: &Overview) -> String {
     for class in &mesh.attainment {
         if let Some(goal) = class.goal {
             let cause = or_dash(class.hour.commonest_cause().map(|(cause, _)| cause.words()));
-            let [minute, hour] = [&class.minute, &class.hour].map(|tally| met(tally, goal.share));
+            let minute = met(&class.minute, goal.share);
+            let hour = met(&class.hour, goal.share);
             rows.push([class.class.to_string(), targets(goal), minute, hour, cause]);
         }
     }

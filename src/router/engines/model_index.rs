@@ -11,8 +11,8 @@ use seam_engines::{ListSummary, Model};
 /// A list of at most this many models is scanned, which is faster than hashing a name.
 const MAX_SCANNED: usize = 4;
 
-/// The index of an engine's list of models. It is built on first use, so a snapshot need not store it. Whoever changes
-/// the list must [`clear`](Self::clear) it, because each method relies on getting the same `models`.
+/// The index of an engine's list of models. It is built on first use, so a snapshot need not store it. Call
+/// [`clear`](Self::clear) after changing the list, because each method relies on getting the same `models`.
 #[derive(Clone, Default)]
 pub(super) struct ModelIndex(OnceLock<Arc<Positions>>);
 

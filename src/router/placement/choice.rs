@@ -237,7 +237,7 @@ impl<'a> Placer<'a> {
         let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };
         let is_spread = matches!(prefill.prefix_use, Some(PrefixUse::Spread { .. }));
         // Do not count a conversation's own turns as demand for its prefix.
-        let prefix_use = prefill.prefix_use.filter(|_| local.cached_tokens <= prefill.cached_tokens);
+        let prefix_use = if local.cached_tokens <= prefill.cached_tokens { prefill.prefix_use } else { None };
         (local_us + margin_us < split_us && !is_spread).then_some(((local_us / 1_000, split_us / 1_000), prefix_use))
     }
 }

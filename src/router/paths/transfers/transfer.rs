@@ -238,9 +238,9 @@ impl Transfer {
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
         // The polls show a step only after it has ended, so more long steps may have followed those that are known.
-        let of_polls_ms = (WORK_FACTOR * self.long_steps_ms()).min(HANGS_AFTER_MS);
+        let engine_pauses_ms = (WORK_FACTOR * self.long_steps_ms()).min(HANGS_AFTER_MS);
         // The long steps include those that compute prompts.
-        let long_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).max(of_polls_ms);
+        let long_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).max(engine_pauses_ms);
         let work_ms = long_ms.saturating_add(self.steps_ms);
         let queued_ms = self.slot.map_or(0, |slot| slot.waited_ms);
         work_ms.saturating_add(queued_ms).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
