@@ -2,6 +2,7 @@
 
 use seam_cores::lateness::{Limit, Size, WORK_FACTOR};
 use seam_engines::connector::Calls;
+use seam_engines::copy_prompt::OUTPUT_TOKENS;
 use seam_types::core::Mono;
 
 use super::transfer::{EngineReport, Owner, Reported, Signal, Transfer, TransferState};
@@ -98,7 +99,8 @@ impl Transfers {
         let (signal, prompts_ms, steps_ms) = if protocol.prefill_awaits_transfer {
             (Signal::PrefillEnd, self.prefill_work_ms(cx.engines, prefill)?, 0)
         } else {
-            (Signal::FirstToken, decode_work_ms(cx.engines, decode)?, steps_ms(cx.engines.endpoint(decode)?))
+            // A rank notices the KV cache in one step, and generates the first token in the next.
+            (Signal::FirstToken, decode_work_ms(cx.engines, decode)?, steps_ms(cx.engines.endpoint(decode)?, 2))
         };
         Some(Transfer {
             id: TransferId { gateway: cx.gateway, number: self.count },
@@ -123,6 +125,7 @@ impl Transfers {
             slot: None,
             paused_ms: 0,
             engine_pause_ms: cx.engines.endpoint(decode)?.speed.pauses.map_or(0, |pauses| pauses.ms.into()),
+            check_wait_ms: 0,
             engine_ms: prompts_ms.saturating_add(steps_ms),
             steps_ms,
             response_ms: None,
@@ -169,8 +172,25 @@ impl Transfers {
         new.handshake = self.begin_handshake(cx.now, &new);
         self.assign_slot(cx.engines, estimates, &mut new);
         let owner = new.owner;
+        let decode = new.decode;
         self.in_flight.insert(owner, new);
+        self.allow_for_check(cx.engines, decode);
         self.in_flight.get(&owner)
+    }
+
+    /// Extends the limits of the transfers to a rank whose last session has just been given out. No gateway counts the
+    /// sessions of output checks, so one of these legs may have to wait until a check has ended.
+    fn allow_for_check(&mut self, engines: &Engines, decode: EndpointId) {
+        let Some(rank) = engines.endpoint(decode) else { return };
+        if rank.batch_limit().is_none_or(|limit| rank.batch_size() < limit) {
+            return;
+        }
+        let check_ms = steps_ms(rank, OUTPUT_TOKENS as u32);
+        for transfer in self.in_flight.values_mut().rev().take(MAX_IN_FLIGHT) {
+            if transfer.decode == decode && transfer.reported == Reported::Nothing {
+                transfer.check_wait_ms = check_ms;
+            }
+        }
     }
 
     /// Extends the limit of a transfer in flight after its concurrent load has grown. A search through the samples
@@ -234,8 +254,7 @@ fn decode_work_ms(engines: &Engines, decode: EndpointId) -> Option<u64> {
     Some(longest_ms)
 }
 
-/// The time of two decode steps, in milliseconds. A rank notices the KV cache in one step, and generates the first
-/// token in the next.
-fn steps_ms(rank: &Endpoint) -> u64 {
-    u64::from((2.0 * rank.load.token_time_ms.unwrap_or(0.0) * rank.speed.tokens_per_step()) as u32)
+/// The time of this many decode steps, in milliseconds.
+fn steps_ms(rank: &Endpoint, steps: u32) -> u64 {
+    u64::from((f64::from(steps) * rank.load.token_time_ms.unwrap_or(0.0) * rank.speed.tokens_per_step()) as u32)
 }

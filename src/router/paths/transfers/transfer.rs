@@ -162,6 +162,9 @@ pub(crate) struct Transfer {
     /// only if it has delayed a running response.
     #[serde(default)]
     pub(super) engine_pause_ms: u64,
+    /// How long the leg may wait for a session that an output check holds, in milliseconds.
+    #[serde(default)]
+    pub(super) check_wait_ms: u64,
     /// The time that the engine is expected to spend on its own steps and on other prompts, in milliseconds.
     pub(super) engine_ms: u64,
     /// The part of `engine_ms` that is spent on the steps.
@@ -234,7 +237,7 @@ impl Transfer {
         self.engine_pause_ms.max(self.engine_report.counted.long_step_ms).min(HANGS_AFTER_MS)
     }
 
-    /// The longest delay that the engine's other work, its send queue and the gateway's pauses can explain, in milliseconds.
+    /// The longest delay that the engine's other work, its queues and the gateway's pauses can explain, in milliseconds.
     pub(super) fn allowance_ms(&self) -> u64 {
         let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
         // The polls show a step only after it has ended, so more long steps may have followed those that are known.
@@ -242,7 +245,7 @@ impl Transfer {
         // The long steps include those that compute prompts.
         let long_ms = self.prompts_ms().saturating_mul(WORK_FACTOR).max(engine_pauses_ms);
         let work_ms = long_ms.saturating_add(self.steps_ms);
-        let queued_ms = self.slot.map_or(0, |slot| slot.waited_ms);
+        let queued_ms = self.slot.map_or(0, |slot| slot.waited_ms).saturating_add(self.check_wait_ms);
         work_ms.saturating_add(queued_ms).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 

@@ -93,6 +93,24 @@ fn a_leg_whose_slot_another_gateway_has_taken_is_not_overdue() {
 }
 
 #[test]
+fn a_leg_that_takes_the_last_session_may_wait_for_an_output_check_but_no_longer() {
+    let is_late = |max_sessions: u32, delay_ms: u64| {
+        let mut lab = Lab::warm(by_cost());
+        lab.gateway.change("d0", |status| {
+            status.ranks[0].load.max_sessions = max_sessions;
+            status.ranks[0].load.token_time_ms = Some(50.0);
+        });
+        lab.set(">d0", USUAL_MS + delay_ms);
+        lab.transfer_over(("p0", "d0"));
+        lab.run(1_000);
+        lab.gateway.fleet().paths.has_evidence()
+    };
+    assert!(!is_late(1, 400));
+    assert!(is_late(2, 400), "a check would have left a session for the leg");
+    assert!(is_late(1, 1_000));
+}
+
+#[test]
 fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
     let mut lab = Lab::warm(by_cost());
     lab.failing.push(names(("p1", "d0")));

@@ -43,6 +43,7 @@ fn transfer(signal: Signal, ending: Ending, took_ms: u64) -> Transfer {
         slot: None,
         paused_ms: 0,
         engine_pause_ms: 0,
+        check_wait_ms: 0,
         engine_ms: 0,
         response_ms: None,
     }
