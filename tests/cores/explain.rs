@@ -72,6 +72,21 @@ fn a_recovering_host_is_not_reported_as_full() {
 }
 
 #[test]
+fn a_host_whose_engine_is_down_is_not_called_healthy() {
+    let mut record = record("batch", &[pool("d0", 8, &samples(2.0, 0.3, 0.0))]);
+    let candidate = record.candidates.first_mut().unwrap();
+    candidate.code = Reason::RejectedDraining;
+    let text = explain(&record);
+    assert!(text.contains("its engine is down") && !text.contains("healthy"), "{text}");
+}
+
+#[test]
+fn a_host_may_have_more_requests_than_sessions() {
+    let text = explain(&record("batch", &[pool("d0", 10, "[]")]));
+    assert!(text.contains("10 requests for 8 sessions"), "{text}");
+}
+
+#[test]
 fn a_later_attempt_names_the_earlier_one_and_its_lease() {
     let mut record = record("interactive", &fabric());
     let id = |input| DecisionId { node: "p0".parse().unwrap(), generation: 17, input };

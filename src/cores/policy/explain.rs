@@ -45,7 +45,10 @@ pub fn explain(record: &DecisionRecord) -> String {
     }
     for candidate in &record.candidates {
         page.line(2, &verdict(record, candidate));
-        page.line(6, &evidence(candidate));
+        // The figures of a host that takes no requests had no part in the decision, and may be from before it failed.
+        if candidate.code != Reason::RejectedDraining {
+            page.line(6, &evidence(candidate));
+        }
     }
     page.text()
 }
@@ -407,11 +410,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
             candidate.health.sample_count
         );
     }
-    // Do not show the session count of a recovering host. Such a host reports itself as full whatever its load.
-    let sessions = match candidate.code {
-        Reason::RejectedRecovering => "free sessions unknown".to_owned(),
-        _ => format!("{} of {} sessions", candidate.capacity.active_sessions, candidate.capacity.max_capacity),
-    };
+    let sessions = sessions(candidate);
     let _ = write!(
         text,
         "; {sessions}; prs {:.4}, fae {:.4}, {} of {} alternates available",
@@ -444,6 +443,19 @@ fn evidence(candidate: &CandidateRecord) -> String {
         });
     }
     text
+}
+
+fn sessions(candidate: &CandidateRecord) -> String {
+    let active = candidate.capacity.active_sessions;
+    let max = candidate.capacity.max_capacity;
+    // A recovering host reports itself as full whatever its load.
+    if candidate.code == Reason::RejectedRecovering {
+        "free sessions unknown".to_owned()
+    } else if active > max {
+        format!("{active} requests for {max} sessions")
+    } else {
+        format!("{active} of {max} sessions")
+    }
 }
 
 /// Returns the shortest unambiguous name of the candidate: its host, plus rail and backend if the host has several
