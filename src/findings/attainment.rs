@@ -141,7 +141,9 @@ pub fn advice(cause: MissCause) -> &'static str {
     match cause {
         MissCause::LongPrompt => "give such prompts a class with a longer ttft_target, or use faster prefill engines",
         MissCause::PrefillWait => "add an engine that computes prompts, or move offline work to the class batch",
-        MissCause::DecodeWait => "add an engine that generates responses, or raise the engines' limit on sessions",
+        MissCause::DecodeWait => {
+            "add an engine that generates responses, or give the engines more sessions or KV memory"
+        }
         MissCause::Path => "run seamctl paths --all, and check the network between the slowest pairs",
         MissCause::Retry => "run seamctl engines, and read the log of the engine that fails",
         MissCause::SlowSteps => "add an engine that generates responses, unless one is slow or keeps pausing",

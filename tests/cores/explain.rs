@@ -73,11 +73,15 @@ fn a_recovering_host_is_not_reported_as_full() {
 
 #[test]
 fn a_host_whose_engine_is_down_is_not_called_healthy() {
-    let mut record = record("batch", &[pool("d0", 8, &samples(2.0, 0.3, 0.0))]);
-    let candidate = record.candidates.first_mut().unwrap();
-    candidate.code = Reason::RejectedDraining;
-    let text = explain(&record);
-    assert!(text.contains("its engine is down") && !text.contains("healthy"), "{text}");
+    // An agent gives the first reason, and a gateway the second.
+    for code in [Reason::RejectedDraining, Reason::RejectedPoolState] {
+        let mut record = record("batch", &[pool("d0", 8, &samples(2.0, 0.3, 0.0))]);
+        let candidate = record.candidates.first_mut().unwrap();
+        candidate.code = code;
+        candidate.observed = None;
+        let text = explain(&record);
+        assert!(text.contains("d0: refused") && !text.contains("healthy"), "{text}");
+    }
 }
 
 #[test]

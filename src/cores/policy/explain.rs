@@ -45,8 +45,7 @@ pub fn explain(record: &DecisionRecord) -> String {
     }
     for candidate in &record.candidates {
         page.line(2, &verdict(record, candidate));
-        // The figures of a host that takes no requests had no part in the decision, and may be from before it failed.
-        if candidate.code != Reason::RejectedDraining {
+        if !is_out_of_service(candidate) {
             page.line(6, &evidence(candidate));
         }
     }
@@ -392,6 +391,12 @@ pub(super) fn describe_reason(code: Reason) -> &'static str {
         Reason::RejectedOverride => "excluded by an operator's override, or by the caller",
         Reason::RejectedBandwidth => "its bandwidth collapsed",
     }
+}
+
+/// Whether the candidate was refused whatever its figures were. They may then be from before its engine failed.
+fn is_out_of_service(candidate: &CandidateRecord) -> bool {
+    candidate.code == Reason::RejectedDraining
+        || candidate.code == Reason::RejectedPoolState && candidate.observed.is_none()
 }
 
 fn evidence(candidate: &CandidateRecord) -> String {

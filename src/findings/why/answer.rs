@@ -5,7 +5,7 @@ use std::sync::Arc;
 use seam_cores::policy::explain::{conclusion, headline, name, refusal};
 use seam_cores::policy::is_health_refusal;
 use seam_cores::policy::record::{CandidateRecord, DecisionRecord};
-use seam_router::{Attempt, EndpointFault, RequestRecord};
+use seam_router::{Attempt, EndpointFault, MissCause, RequestRecord};
 use seam_types::diagnosis::names;
 
 use crate::refusals::passed_over;
@@ -133,8 +133,21 @@ fn longest_stage(request: &RequestRecord) -> Option<(&'static str, f64)> {
     request.stage_ms.iter().max_by(|(_, one), (_, other)| one.total_cmp(other))
 }
 
+/// The cause of a late first token, if the stage includes the KV transfer but the decode engine is to blame for it.
+fn delay_in_decode(request: &RequestRecord, stage: &str) -> Option<MissCause> {
+    let judgement = request.judgement?;
+    let is_about_tokens = judgement.met_tpot == Some(false) && judgement.met_ttft != Some(false);
+    if stage != "transfer" || request.has_transfer_in_prefill() || is_about_tokens {
+        return None;
+    }
+    judgement.cause.filter(|cause| matches!(cause, MissCause::DecodeWait | MissCause::SlowSteps))
+}
+
 /// What a request waits for in a stage.
 fn subject(request: &RequestRecord, stage: &str) -> &'static str {
+    if let Some(cause) = delay_in_decode(request, stage) {
+        return cause.words();
+    }
     match stage {
         "receive" => "its upload to the gateway",
         "queue" => "the gateway's queue",
@@ -164,6 +177,9 @@ fn cause(request: &RequestRecord, decisions: &[&DecisionRecord]) -> Option<Strin
         ("queue", _) if request.timed().is_none() => text += ", and no engine could take the request",
         ("queue", _) => text += ", where it waited for an engine with capacity, for its turn, or for an agent's choice",
         ("receive" | "retry", _) => {}
+        (_, Some((prefill, decode))) if delay_in_decode(request, stage).is_some() => {
+            text += &format!(" on {decode}, including the KV transfer from {prefill}");
+        }
         (_, Some((prefill, decode))) if is_transfer => {
             text += &format!(" from {prefill} to {decode}");
             if is_pushed {
@@ -259,6 +275,7 @@ fn number(ms: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use seam_router::Judgement;
     use serde_json::{Value, json};
 
     use super::*;
@@ -302,6 +319,21 @@ mod tests {
             "Request r went to p0 and d1, avoiding d0 rank 1, and had its first token after 1000 ms, mostly spent on \
              the KV transfer."
         );
+    }
+
+    #[test]
+    fn a_wait_in_the_decode_engine_is_not_called_a_transfer() {
+        let missed = |cause, met_ttft| {
+            let judgement = Judgement { cause: Some(cause), met_ttft, met_tpot: Some(false), ..Judgement::default() };
+            request(json!({"judgement": judgement}))
+        };
+        let waiting = missed(MissCause::DecodeWait, Some(false));
+        assert!(sentence(&waiting).ends_with("mostly spent on a wait for decode."));
+        let expected = "90 % of that time went to a wait for decode on d1, including the KV transfer from p0";
+        assert_eq!(cause(&waiting, &[]).unwrap(), expected);
+        for other in [missed(MissCause::Path, Some(false)), missed(MissCause::SlowSteps, Some(true))] {
+            assert!(sentence(&other).ends_with("mostly spent on the KV transfer."));
+        }
     }
 
     #[test]

@@ -1,24 +1,20 @@
 //! What happened to a fleet, according to its gateways' routing logs: outages of engines, missed targets, and the events
 //! of the console's history. It needs no replay, so any build gives the same report.
 
+mod misses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use seam_engines::State;
-use seam_findings::attainment::Tally;
 use seam_journal::Header;
-use seam_router::{Input, MissCause};
+use seam_router::Input;
 use seam_types::model::{NodeName, WorkloadName};
 use serde::Serialize;
 
 use super::{FileReport, RoutingEntry, RoutingLogs};
+pub use misses::ClassTotal;
 
-/// Misses are judged in intervals of this many milliseconds.
-const INTERVAL_MS: u64 = 10_000;
-/// Misses that are at least this many milliseconds apart belong to separate incidents.
-const SAME_MISSES_MS: u64 = 60_000;
-/// So do misses between which the class met its targets in this many intervals.
-const RECOVERED_INTERVALS: u32 = 3;
 /// Gateways that see the same thing do so within this many milliseconds of each other.
 const SAME_SIGHT_MS: u64 = 5_000;
 
@@ -51,21 +47,6 @@ pub struct Incident {
     /// The gateways or agents that have seen it.
     #[serde(skip)]
     pub observers: BTreeSet<NodeName>,
-}
-
-/// The requests of one class in the whole range.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub struct ClassTotal {
-    pub requests: u64,
-    pub failed: u64,
-    /// `None` if the class had no target.
-    pub target_share: Option<f64>,
-    pub judged: Tally,
-    /// The longest time to a response among the requests that missed, in milliseconds, and that request's id.
-    #[serde(skip)]
-    pub slowest_miss: Option<(f64, String)>,
-    #[serde(skip)]
-    intervals: BTreeMap<u64, Tally>,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -179,18 +160,7 @@ impl PostMortem {
             }
             RoutingEntry::Event { ts, text } => incidents.push(Incident::event(&file.header.node, ts, text)),
             RoutingEntry::Request { record, target_share } if range.contains(&record.ts) => {
-                let class = report.classes.entry(record.workload).or_default();
-                class.requests += 1;
-                class.failed += u64::from(record.is_failed);
-                class.target_share = target_share.or(class.target_share);
-                if let Some(judgement) = record.judgement {
-                    class.judged.count(judgement);
-                    class.intervals.entry(record.ts - record.ts % INTERVAL_MS).or_default().count(judgement);
-                    let ms = record.first_byte_ms.or(record.total_ms).unwrap_or(0.0);
-                    if judgement.cause.is_some() && class.slowest_miss.as_ref().is_none_or(|(most, _)| ms > *most) {
-                        class.slowest_miss = Some((ms, record.request_id));
-                    }
-                }
+                report.classes.entry(record.workload.clone()).or_default().add(&record, target_share);
             }
             RoutingEntry::Request { .. } => {}
         });
@@ -220,68 +190,6 @@ impl PostMortem {
         let (first, last) = self.covered_ms.unwrap_or((from_ms, to_ms));
         self.covered_ms = Some((first.min(from_ms), last.max(to_ms)));
     }
-}
-
-impl ClassTotal {
-    /// The periods in which the class clearly missed its targets.
-    fn incidents(&self, class: &WorkloadName) -> Vec<Incident> {
-        let mut incidents = Vec::new();
-        for (from_ms, to_ms) in self.periods() {
-            let mut sum = Tally::default();
-            for (_, tally) in self.intervals.range(from_ms..to_ms) {
-                sum.add(tally);
-            }
-            if sum.is_clearly_below(self.target_share)
-                && let Some(found) = sum.diagnosis(class, self.target_share.is_some(), "")
-            {
-                incidents.push(Incident {
-                    kind: IncidentKind::Misses,
-                    subject: class.to_string(),
-                    from_ms,
-                    to_ms,
-                    is_ongoing: false,
-                    text: found.to_string(),
-                    observers: BTreeSet::new(),
-                });
-            }
-        }
-        incidents
-    }
-
-    /// Joins the intervals that are below the target. A period ends when the class recovers, or when it clearly misses
-    /// its targets for another reason.
-    fn periods(&self) -> Vec<(u64, u64)> {
-        let mut periods = Vec::<(u64, u64)>::new();
-        let mut cause = None;
-        let mut good_intervals = 0;
-        for (start, tally) in &self.intervals {
-            if !tally.is_below(self.target_share) {
-                good_intervals += 1;
-                continue;
-            }
-            let own_cause = if tally.is_clearly_below(self.target_share) { main_cause(tally) } else { None };
-            let goes_on =
-                good_intervals < RECOVERED_INTERVALS && cause.zip(own_cause).is_none_or(|(old, new)| old == new);
-            match periods.last_mut() {
-                Some((_, end)) if goes_on && *start < *end + SAME_MISSES_MS => {
-                    *end = start + INTERVAL_MS;
-                    cause = cause.or(own_cause);
-                }
-                _ => {
-                    periods.push((*start, start + INTERVAL_MS));
-                    cause = own_cause;
-                }
-            }
-            good_intervals = 0;
-        }
-        periods
-    }
-}
-
-/// The cause of at least three quarters of the misses. A mere majority would alternate in a mixed overload.
-fn main_cause(tally: &Tally) -> Option<MissCause> {
-    let (cause, count) = tally.commonest_cause()?;
-    if 4 * count >= 3 * tally.missed() { Some(cause) } else { None }
 }
 
 impl Incident {
@@ -324,8 +232,6 @@ fn merged(mut incidents: Vec<Incident>) -> Vec<Incident> {
 
 #[cfg(test)]
 mod tests {
-    use seam_router::Judgement;
-
     use super::*;
 
     fn drain((gateway, ts): (&str, u64)) -> Incident {
@@ -347,25 +253,6 @@ mod tests {
         // Adding the agents' incidents merges the list a second time.
         let times = Vec::from_iter(merged(merged(incidents)).iter().map(|it| (it.from_ms, it.to_ms)));
         assert_eq!(times, [(10_000, 11_400), (13_000, 30_400), (40_000, 40_000), (42_000, 42_000)]);
-    }
-
-    #[test]
-    fn misses_are_separate_incidents_after_a_recovery_or_with_another_cause() {
-        let mut class = ClassTotal { target_share: Some(0.99), ..ClassTotal::default() };
-        for interval in 0..12 {
-            let cause = match interval {
-                0 | 1 => Some(MissCause::DecodeWait),
-                2 | 3 | 7 => Some(MissCause::PrefillWait),
-                _ => None,
-            };
-            for _ in 0..20 {
-                let tally = class.intervals.entry(interval * INTERVAL_MS).or_default();
-                tally.count(Judgement { cause, ..Judgement::default() });
-            }
-        }
-        let incidents = class.incidents(&"chat".parse().unwrap());
-        let found = Vec::from_iter(incidents.iter().map(|it| (it.from_ms, it.to_ms, it.text.contains("for decode"))));
-        assert_eq!(found, [(0, 20_000, true), (20_000, 40_000, false), (70_000, 80_000, false)]);
     }
 
     #[test]
@@ -401,26 +288,5 @@ mod tests {
         }
         outages.end_log();
         assert_eq!(Vec::from_iter(outages.all.iter().map(|it| &it.text)), ["the engine d1 was without a live agent"]);
-    }
-
-    #[test]
-    fn a_run_of_misses_is_one_incident_and_a_stray_miss_is_none() {
-        let mut class = ClassTotal { target_share: Some(0.99), ..ClassTotal::default() };
-        for interval in 0..60 {
-            let misses = match interval {
-                5 => 1,
-                30 | 31 | 33 => 10,
-                _ => 0,
-            };
-            for request in 0..50 {
-                let cause = if request < misses { Some(MissCause::DecodeWait) } else { None };
-                let tally = class.intervals.entry(interval * INTERVAL_MS).or_default();
-                tally.count(Judgement { cause, ..Judgement::default() });
-            }
-        }
-        let [incident] = &class.incidents(&"chat".parse().unwrap())[..] else { panic!() };
-        assert_eq!((incident.from_ms, incident.to_ms), (300_000, 340_000));
-        let start = "chat missed its targets in 30 of 200 requests (the cause was a wait for decode in 30): add ";
-        assert!(incident.text.starts_with(start), "{}", incident.text);
     }
 }
