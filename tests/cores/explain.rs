@@ -86,7 +86,9 @@ fn a_host_whose_engine_is_down_is_not_called_healthy() {
 
 #[test]
 fn a_host_may_have_more_requests_than_sessions() {
-    let text = explain(&record("batch", &[pool("d0", 10, "[]")]));
+    let mut record = record("batch", &[pool("d0", 8, "[]")]);
+    record.candidates.first_mut().unwrap().capacity.active_sessions = 10;
+    let text = explain(&record);
     assert!(text.contains("10 requests for 8 sessions"), "{text}");
 }
 
