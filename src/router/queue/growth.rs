@@ -6,6 +6,9 @@ use crate::request::late_after_ms;
 
 /// Beside less urgent work, a strict prompt meets a turn in progress. That takes this share of its target on average.
 const TURN_SHARE: f64 = 0.1;
+/// The room that a batch needs for bursts, in standard deviations of its size. One request in a hundred would need 2.3,
+/// but requests differ in size, so their KV memory varies more than their number.
+const BURST_DEVIATIONS: f64 = 3.0;
 
 /// The time of a decode step, as a line through the batch size.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -55,8 +58,9 @@ pub(super) fn max_token_rate(step: StepTime, max_batch: f64, tpot_ms: Option<f64
         Some(tpot_ms) => max_batch.min((tpot_ms - step.fixed_ms) / step.per_response_ms),
         None => max_batch,
     };
-    // A Poisson count stays below its mean plus two standard deviations.
-    let root = libm::sqrt(1.0 + limit) - 1.0;
+    // The mean of a Poisson count that stays this many standard deviations below the limit.
+    let half = BURST_DEVIATIONS / 2.0;
+    let root = libm::sqrt(half * half + limit) - half;
     let mean_batch = root * root;
     mean_batch / step.ms(mean_batch)
 }
@@ -82,7 +86,7 @@ mod tests {
     #[test]
     fn a_decode_endpoint_leaves_room_for_bursts_and_has_none_if_every_step_is_too_slow() {
         let flat = StepTime { fixed_ms: 10.0, per_response_ms: 0.0 };
-        assert_eq!(max_token_rate(flat, 120.0, Some(40.0)), 10.0);
-        assert_eq!(max_token_rate(flat, 120.0, Some(8.0)), 0.0);
+        assert_eq!(max_token_rate(flat, 130.0, Some(40.0)), 10.0);
+        assert_eq!(max_token_rate(flat, 130.0, Some(8.0)), 0.0);
     }
 }
