@@ -98,16 +98,16 @@ fn a_leg_that_takes_the_last_session_may_wait_for_an_output_check_but_no_longer(
         let mut lab = Lab::warm(by_cost());
         lab.gateway.change("d0", |status| {
             status.ranks[0].load.max_sessions = max_sessions;
-            status.ranks[0].load.token_time_ms = Some(50.0);
+            status.ranks[0].load.token_time_ms = Some(100.0);
         });
         lab.set(">d0", USUAL_MS + delay_ms);
         lab.transfer_over(("p0", "d0"));
         lab.run(1_000);
         lab.gateway.fleet().paths.has_evidence()
     };
-    assert!(!is_late(1, 400));
-    assert!(is_late(2, 400), "a check would have left a session for the leg");
-    assert!(is_late(1, 1_000));
+    assert!(!is_late(1, 800));
+    assert!(is_late(2, 800), "a check would have left a session for the leg");
+    assert!(is_late(1, 2_000));
 }
 
 #[test]
