@@ -2,6 +2,7 @@
 //! repeated by the others.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use seam_engines::State;
 use seam_engines::copy_prompt::PromptKind;
@@ -101,13 +102,24 @@ struct Planner<'a> {
 impl Checker<'_, &Checks> {
     /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
     pub fn due_checks(&self, now: Mono, running: &[CheckTarget]) -> Vec<Check> {
-        let ahead = self.checks.peers.values().filter(|(ticket, _)| *ticket < self.checks.ticket).count() as u64;
+        let ahead = self.gateways_ahead() as u64;
         self.plan(
             now,
             running,
             ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further),
             Wanted::All,
         )
+    }
+
+    /// Whether it is this gateway's turn, if all gateways take turns of this length in the order of their tickets.
+    pub(crate) fn has_turn(&self, length: Duration) -> bool {
+        let turn = u128::from(self.checks.wall_ms) / length.as_millis();
+        turn as usize % (self.checks.peers.len() + 1) == self.gateways_ahead()
+    }
+
+    /// The number of gateways with a lower ticket.
+    fn gateways_ahead(&self) -> usize {
+        self.checks.peers.values().filter(|(ticket, _)| *ticket < self.checks.ticket).count()
     }
 
     /// Whether to give up a prompt that has had no response for this many milliseconds.

@@ -138,6 +138,11 @@ impl<'a> Planner<'a> {
         for Wanted { aim, model, tokens, reason } in
             urgent.chain(self.wanted_for_pairs()).chain(self.wanted_handshakes())
         {
+            // Gateways share their observations, so their tests of a part are due at the same time. They take turns,
+            // because the tests would otherwise make each other late.
+            if matches!(aim, Aim::Part(..)) && !self.checker.has_turn(UNSURE_INTERVAL) {
+                continue;
+            }
             let budget = budgets.entry(model).or_insert_with(|| self.paths.remedies.budget(model));
             if running.len() + due.len() >= MAX_TESTS || !budget.allows_test(reason) || !self.is_serving(model) {
                 continue;
