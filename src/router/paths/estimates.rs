@@ -287,6 +287,10 @@ impl Estimates {
         self.exposures(path).any(|it| it.suspect.probability > 0.5)
     }
 
+    pub(crate) fn is_likely_faulty_sender(&self, sender: End) -> bool {
+        self.exposures_of_end(Side::Prefill, sender).any(|it| it.suspect.probability > 0.5)
+    }
+
     /// Like `is_likely_faulty`, but ignores the fabric, which all paths share.
     pub(crate) fn has_likely_fault_of_its_own(&self, path: Path) -> bool {
         self.exposures(path).any(|it| it.suspect.probability > 0.5 && !it.part.is_fabric())

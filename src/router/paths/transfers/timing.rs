@@ -159,6 +159,7 @@ impl Transfers {
         for (number, (owner, size)) in stretched.into_iter().enumerate() {
             self.stretch(cx.engines, owner, size, number < MAX_BESIDE / 8);
         }
+        received += self.tokens_from_slow_senders(cx.now, estimates, new.path);
         new.size.beside_tokens = sent.max(received);
         new.limit = self.limit_of(cx.engines, &new, new.size);
         let mut of_moved = new.limit;
@@ -176,6 +177,22 @@ impl Transfers {
         self.in_flight.insert(owner, new);
         self.allow_for_check(cx.engines, decode);
         self.in_flight.get(&owner)
+    }
+
+    /// The tokens that other senders, which are probably faulty, are still sending late to this path's receiver. They
+    /// share its NIC with the transfers of healthy senders.
+    fn tokens_from_slow_senders(&self, now: Mono, estimates: &Estimates, path: Path) -> u64 {
+        if estimates.is_all_clear() {
+            return 0;
+        }
+        let mut tokens = 0;
+        for other in self.in_flight.values().rev().take(MAX_IN_FLIGHT) {
+            let is_lingering = other.path.to == path.to && other.path.from != path.from && !other.is_young(now);
+            if is_lingering && estimates.is_likely_faulty_sender(other.path.from) {
+                tokens += other.new_tokens;
+            }
+        }
+        tokens
     }
 
     /// Extends the limits of the transfers to a rank whose last session has just been given out. No gateway counts the
