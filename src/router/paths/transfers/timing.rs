@@ -144,13 +144,20 @@ impl Transfers {
     }
 
     /// Sets a transfer's limit and adds it to those in flight. It is assumed to share bandwidth with the transfers on
-    /// either of its ranks that are still within their expected time.
+    /// either of its ranks that are still within their expected time, and with the late ones of other senders that are
+    /// probably faulty.
     fn start(&mut self, cx: Context<'_>, estimates: &Estimates, mut new: Transfer) -> Option<&Transfer> {
         let newest = self.in_flight.values().rev().take(MAX_IN_FLIGHT);
         let mut sent = 0;
         let mut received = 0;
         let mut stretched = Vec::new();
-        for other in newest.filter(|it| it.path.shares_nic_with(new.path) && it.is_young(cx.now)) {
+        for other in newest.filter(|it| it.path.shares_nic_with(new.path)) {
+            if !other.is_young(cx.now) {
+                if other.path.from != new.path.from && estimates.is_likely_faulty_sender(other.path.from) {
+                    received += other.new_tokens;
+                }
+                continue;
+            }
             sent += if other.path.from == new.path.from { other.new_tokens } else { 0 };
             received += if other.path.to == new.path.to { other.new_tokens } else { 0 };
             let size = Size { beside_tokens: other.size.beside_tokens + new.new_tokens, ..other.size };
@@ -159,7 +166,6 @@ impl Transfers {
         for (number, (owner, size)) in stretched.into_iter().enumerate() {
             self.stretch(cx.engines, owner, size, number < MAX_BESIDE / 8);
         }
-        received += self.tokens_from_slow_senders(cx.now, estimates, new.path);
         new.size.beside_tokens = sent.max(received);
         new.limit = self.limit_of(cx.engines, &new, new.size);
         let mut of_moved = new.limit;
@@ -177,22 +183,6 @@ impl Transfers {
         self.in_flight.insert(owner, new);
         self.allow_for_check(cx.engines, decode);
         self.in_flight.get(&owner)
-    }
-
-    /// The tokens that other senders, which are probably faulty, are still sending late to this path's receiver. They
-    /// share its NIC with the transfers of healthy senders.
-    fn tokens_from_slow_senders(&self, now: Mono, estimates: &Estimates, path: Path) -> u64 {
-        if estimates.is_all_clear() {
-            return 0;
-        }
-        let mut tokens = 0;
-        for other in self.in_flight.values().rev().take(MAX_IN_FLIGHT) {
-            let is_lingering = other.path.to == path.to && other.path.from != path.from && !other.is_young(now);
-            if is_lingering && estimates.is_likely_faulty_sender(other.path.from) {
-                tokens += other.new_tokens;
-            }
-        }
-        tokens
     }
 
     /// Extends the limits of the transfers to a rank whose last session has just been given out. No gateway counts the
