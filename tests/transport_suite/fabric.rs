@@ -137,7 +137,7 @@ async fn a_link_whose_setup_outlasts_a_probe_serves_a_later_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_flipped_bit_is_found_in_any_slice_with_either_checksum() {
+async fn one_flipped_bit_is_found_in_any_segment_with_either_checksum() {
     let world = World::new(Kind::Memory);
     let (p, d) = (world.node("p", 8 * MIB), world.node("d", 8 * MIB));
     p.fill(1);

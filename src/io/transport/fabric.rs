@@ -9,7 +9,7 @@
 //! write ──────────────────── offer a write ──────────▶ the ledger opens the lease
 //!       ◀───────────── extents, and an arrival's number
 //! put ═══════════════════ the library ═══════════════▶ arena
-//!       ──────────── after each slice: bytes put ────▶ hash what the arena holds so far
+//!       ──────────── after each segment: bytes put ────▶ hash what the arena holds so far
 //!       ─────────────────── hash of what was put ────▶ has it arrived? do the hashes match?
 //!       ◀─────────────────────────────────── landed
 //! ```
@@ -163,7 +163,7 @@ pub trait Link: Send + Sync {
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>>;
 
     /// Whether a large write may be divided into several puts that are in flight together.
-    fn takes_slices(&self) -> bool {
+    fn takes_segments(&self) -> bool {
         true
     }
 

@@ -26,9 +26,9 @@ pub(super) const MAX_SESSIONS: usize = 1_024;
 /// The maximum number of sessions per peer. A peer needs only one, but may open a replacement before this side notices
 /// that the old session has ended.
 pub(super) const MAX_PEER_SESSIONS: usize = 8;
-/// The maximum number of writes that are put in slices at one time. With more writes, each is verified while the others
-/// move, and slices would only use up the library's limit on puts.
-const MAX_SLICED: usize = 4;
+/// The maximum number of writes that are put in segments at one time. With more writes, each is verified while the
+/// others move, and segments would only use up the library's limit on puts.
+const MAX_SEGMENTED: usize = 4;
 /// The time that [`Backend::close`] waits for the rail's tasks to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long [`Backend::close`] waits for the library to shut down, after it has waited for the rail's tasks. A library
@@ -56,7 +56,7 @@ pub(super) struct Shared {
     pub(super) counters: Counters,
     pub(super) dialer: Dialer,
     pub(super) links: Slots<(NodeName, String), Arc<Outbound>>,
-    pub(super) sliced: Semaphore,
+    pub(super) segmented: Semaphore,
     sessions: Mutex<HashMap<u64, Arc<Session>>>,
     next: AtomicU64,
     pub(super) tasks: TaskTracker,
@@ -110,7 +110,7 @@ impl FabricRail {
             counters: Counters::default(),
             dialer: Dialer::new(endpoint.clone()),
             links: Slots::new(MAX_LINKS),
-            sliced: Semaphore::new(MAX_SLICED),
+            segmented: Semaphore::new(MAX_SEGMENTED),
             sessions: Mutex::default(),
             next: AtomicU64::new(1),
             tasks: TaskTracker::new(),

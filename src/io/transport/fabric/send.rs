@@ -288,7 +288,7 @@ impl Job {
                 Ok(part) => part,
                 Err(error) => return Moved { result: Err(error), over: true },
             };
-            let put = target.put(run.clone(), last, &self.shared.sliced);
+            let put = target.put(run.clone(), last, &self.shared.segmented);
             let (Put { result, over }, hashed) = hashed(put, hash(arena, &mut run, 0, &mut hasher)).await;
             let hashed = hashed.unwrap_or(Ok(())).map_err(|error| FabricError::Local(error.to_string()));
             match result.and(hashed) {

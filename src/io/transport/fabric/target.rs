@@ -1,4 +1,4 @@
-//! Puts batches of blocks into a peer's lease. A large batch goes in slices, so that the peer can verify each slice
+//! Puts batches of blocks into a peer's lease. A large batch goes in segments, so that the peer can verify each segment
 //! while the next ones move.
 
 use futures_util::StreamExt as _;
@@ -13,9 +13,9 @@ use crate::arena::Run;
 use crate::transport::blocks::Deadline;
 use crate::transport::stream::{Outgoing, send_message};
 
-/// The size of a slice. Each slice costs a report, and the peer verifies the last one after the transfer.
-const SLICE_BYTES: u64 = 2 * 1024 * 1024;
-/// The maximum number of a write's slices in flight.
+/// The size of a segment. Each segment costs a report, and the peer verifies the last one after the transfer.
+const SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
+/// The maximum number of a write's segments in flight.
 const WINDOW: usize = 8;
 
 /// Where the bytes of an accepted offer go.
@@ -35,16 +35,16 @@ pub(super) struct Target<'a> {
 }
 
 impl Target<'_> {
-    /// Puts the next batch. It goes in slices only if `sliced` has a permit for that.
-    pub(super) async fn put(&mut self, mut batch: Run, is_last: bool, sliced: &Semaphore) -> Put {
+    /// Puts the next batch. It goes in segments only if `segmented` has a permit for that.
+    pub(super) async fn put(&mut self, mut batch: Run, is_last: bool, segmented: &Semaphore) -> Put {
         let number = is_last.then_some(self.number);
-        let is_large = batch.left() > SLICE_BYTES;
+        let is_large = batch.left() > SEGMENT_BYTES;
         if is_large
             && self.reports.is_some()
-            && self.link.takes_slices()
-            && let Ok(_permit) = sliced.try_acquire()
+            && self.link.takes_segments()
+            && let Ok(_permit) = segmented.try_acquire()
         {
-            let put = self.put_slices(batch).await;
+            let put = self.put_segments(batch).await;
             if put.result.is_err() || !is_last {
                 return put;
             }
@@ -59,15 +59,15 @@ impl Target<'_> {
         put
     }
 
-    /// If a slice fails, the others are cancelled, and its error is returned once all of them have ended.
-    async fn put_slices(&mut self, mut batch: Run) -> Put {
+    /// If a segment fails, the others are cancelled, and its error is returned once all of them have ended.
+    async fn put_segments(&mut self, mut batch: Run) -> Put {
         let link = self.link;
         let cancel = &self.cancel.child_token();
         let mut in_flight = FuturesOrdered::new();
         let mut all = Put { result: Ok(()), over: true };
         loop {
             while all.result.is_ok() && batch.left() > 0 && in_flight.len() < WINDOW {
-                let pieces = pieces(&mut batch, &mut self.remote, SLICE_BYTES);
+                let pieces = pieces(&mut batch, &mut self.remote, SEGMENT_BYTES);
                 let put = link.put(pieces, None, self.deadline.left(), cancel);
                 let end = self.bytes - self.remote.left();
                 in_flight.push_back(async move {

@@ -193,8 +193,8 @@ impl VerbsLink {
 }
 
 impl Link for VerbsLink {
-    /// A queue pair's puts take turns, so slices would crowd out its probes and other writes.
-    fn takes_slices(&self) -> bool {
+    /// A queue pair's puts take turns, so segments would crowd out its probes and other writes.
+    fn takes_segments(&self) -> bool {
         false
     }
 
