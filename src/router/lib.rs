@@ -33,8 +33,8 @@ mod rules;
 pub use cache::Blocks;
 pub use cache::PREFIX_HASH_VERSION;
 pub use engines::{
-    Address, Contact, EndpointId, EndpointName, EngineId, EngineNotes, EngineRole, Proof, Restrictions, StatusUpdate,
-    Target,
+    Address, Contact, EndpointId, EndpointName, EngineId, EngineNotes, EngineRole, ModelList, Proof, Restrictions,
+    StatusUpdate, Target,
 };
 pub use fleet::{Fleet, PeerUpdate};
 pub use health::{

@@ -69,6 +69,16 @@ pub(super) fn name(text: &str) -> NodeName {
     text.parse().unwrap()
 }
 
+/// The models that clients are shown.
+fn all_models(gateway: &Gateway) -> Vec<Model> {
+    let Fleet { engines, now, .. } = gateway.fleet();
+    let mut all = ModelList::default();
+    for engine in engines.advertised_ids(*now) {
+        all.add(engines.models_of(engine));
+    }
+    all.into_sorted()
+}
+
 /// A router with a clock, and the last output of each request.
 #[derive(Clone)]
 struct Gateway {

@@ -1,9 +1,7 @@
 //! The models that the fleet serves: lists them for clients, and looks up the model of each request.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use foldhash::fast::FixedState;
 use seam_engines::Model;
 use seam_types::core::Mono;
 use seam_types::model::Role;
@@ -14,23 +12,17 @@ use super::target::{Contact, EngineId, Target};
 use crate::request::{Lookup, RequestProfile, key_of};
 
 impl Engines {
-    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
-    /// clients take the first.
-    pub fn models(&self, now: Mono) -> Vec<Model> {
-        let mut models = Vec::<Model>::new();
-        let mut positions = HashMap::with_hasher(FixedState::default());
-        for model in self.advertised(now).flat_map(|engine| &engine.status.models) {
-            let at = *positions.entry(&model.id).or_insert(models.len());
-            match models.get_mut(at) {
-                Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
-                None => models.push(model.clone()),
-            }
-        }
-        models.sort_by_key(|model| model.parent.is_some());
-        models
+    /// The engines whose models are shown to clients.
+    pub fn advertised_ids(&self, now: Mono) -> Vec<EngineId> {
+        self.advertised(now).map(|engine| engine.id).collect()
     }
 
-    /// The entry of [`models`](Self::models) with this id.
+    /// An engine's models and adapters; none if the engine is gone.
+    pub fn models_of(&self, id: EngineId) -> &[Model] {
+        self.by_id(id).map_or(&[], |engine| &engine.status.models)
+    }
+
+    /// The advertised model with this id, with its longest context.
     pub fn model(&self, now: Mono, id: &str) -> Option<Model> {
         let mut entries = self.advertised(now).filter_map(|engine| engine.model(id));
         let mut first = entries.next()?.clone();
@@ -40,12 +32,12 @@ impl Engines {
         Some(first)
     }
 
-    /// Whether [`models`](Self::models) has any entry.
+    /// Whether any model is advertised.
     pub fn lists_models(&self, now: Mono) -> bool {
         self.advertised(now).any(|engine| !engine.status.models.is_empty())
     }
 
-    /// The first `count` names of [`models`](Self::models).
+    /// The names of the first `count` advertised models, with base models first.
     pub(crate) fn first_model_names(&self, now: Mono, count: usize) -> Vec<&str> {
         let base_models = self.advertised(now).flat_map(Engine::base_models);
         let mut names = Vec::new();
@@ -60,7 +52,6 @@ impl Engines {
         names
     }
 
-    /// The engines whose models are shown to clients.
     fn advertised(&self, now: Mono) -> impl Iterator<Item = &Engine> {
         self.iter().filter(move |it| it.is_watched() || it.is_serving() || it.is_awaited(now))
     }

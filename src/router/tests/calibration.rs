@@ -30,7 +30,7 @@ fn prompt_and_output_together_must_fit_the_context() {
         let demand = RequestProfile { max_output_tokens: Some(output), ..runs(&[('a', tokens)]) };
         assert_eq!(short_and_long().route(&demand), format!("aggregated {expected}"), "{tokens} + {output}");
     }
-    assert_eq!(short_and_long().fleet().engines.models(NOW)[0].max_model_len, Some(8_000));
+    assert_eq!(all_models(&short_and_long())[0].max_model_len, Some(8_000));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::*;
 use crate::lifecycle::Trouble;
 
 fn model_ids(gateway: &Gateway) -> Vec<String> {
-    gateway.fleet().engines.models(gateway.fleet().now).into_iter().map(|model| model.id).collect()
+    all_models(gateway).into_iter().map(|model| model.id).collect()
 }
 
 #[test]

@@ -228,7 +228,7 @@ fn lookups_agree_with_the_whole_list_of_models() {
     longer.models.push(model("other"));
     let gateway = Gateway::direct([("w0", with_adapters(0..10)), ("w1", longer)]);
     let Fleet { engines, now, .. } = gateway.fleet();
-    let all = engines.models(*now);
+    let all = all_models(&gateway);
     assert_eq!(all.len(), 32);
     for entry in &all {
         assert_eq!(engines.model(*now, &entry.id).as_ref(), Some(entry));
