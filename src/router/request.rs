@@ -174,7 +174,8 @@ impl Request {
             // Engines also skip a byte order mark.
             body = body.slice(BYTE_ORDER_MARK.len()..);
         }
-        let text = std::str::from_utf8(&body).map_err(|error| BadBody::NotJson(format!("it is not UTF-8: {error}")))?;
+        let text = simdutf8::compat::from_utf8(&body)
+            .map_err(|error| BadBody::NotJson(format!("it is not UTF-8: {error}")))?;
         let outline = Outline::of(text);
         let TopLevel(found, count) = outline.parse().map_err(|error| BadBody::NotJson(error.to_string()))?;
         if count > MAX_FIELDS {

@@ -49,7 +49,7 @@ impl KvOffer {
             prompt_token_ids: Option<&'a RawValue>,
         }
         // The single output token may be a partial UTF-8 character, so decode lossily.
-        let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
+        let text = simdutf8::basic::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
         let outline = Outline::of(&text);
         if has_abort_reason(outline.as_bytes()) {
             return Err(Cause::Lost.because(ABORTED));

@@ -3,49 +3,76 @@
 
 use wide::u8x16;
 
-/// The bytes that are copied and searched at a time.
-const CHUNK: usize = 32;
+/// The bytes that are searched at a time, with one bit of a mask for each.
+const BLOCK: usize = u64::BITS as usize;
+/// The bytes in a SIMD vector.
+const LANES: usize = 16;
 
 /// Appends the decoded `content`, whose syntax must be valid. Returns `None` if it has half a surrogate pair, and then
 /// leaves arbitrary bytes at the end of `out`.
 pub(super) fn unescape(content: &str, out: &mut Vec<u8>) -> Option<()> {
     let mut rest = content.as_bytes();
-    let mut length = out.len();
-    out.resize(length + rest.len(), 0);
-    let buffer = out.as_mut_slice();
-    loop {
-        let free = buffer.get_mut(length..)?;
-        let (read, written) = match (rest, rest.first_chunk()) {
-            ([], _) => break,
-            ([b'\\', b'u', ..], _) => code_point(rest).map(|(read, letter)| (read, letter.encode_utf8(free).len()))?,
-            ([b'\\', letter, ..], _) => {
-                *free.first_mut()? = escaped(*letter);
-                (2, 1)
-            }
-            (_, Some(chunk)) => {
-                *free.first_chunk_mut()? = *chunk;
-                let plain = before_backslash(chunk);
-                (plain, plain)
-            }
-            ([byte, ..], None) => {
-                *free.first_mut()? = *byte;
-                (1, 1)
-            }
-        };
-        rest = rest.get(read..)?;
-        length += written;
+    out.reserve(rest.len());
+    while let Some(window) = rest.first_chunk() {
+        rest = rest.get(unescape_block(window, out)?..)?;
     }
-    out.truncate(length);
+    while let Some(&byte) = rest.first() {
+        if byte == b'\\' {
+            rest = rest.get(push_escape(rest, out)?..)?;
+        } else {
+            out.push(byte);
+            rest = rest.get(1..)?;
+        }
+    }
     Some(())
 }
 
-/// The number of bytes before the first backslash.
+/// Decodes the first block of `window`, and the rest of an escape that begins in it. Returns the number of bytes read.
 #[inline(always)]
-fn before_backslash(chunk: &[u8; CHUNK]) -> usize {
-    let mask = |half: Option<&[u8; 16]>| {
-        u8x16::from_array(half.copied().unwrap_or_default()).simd_eq(u8x16::splat(b'\\')).to_bitmask()
-    };
-    (mask(chunk.first_chunk()) | mask(chunk.last_chunk()) << 16).trailing_zeros() as usize
+fn unescape_block(window: &[u8; 2 * BLOCK], out: &mut Vec<u8>) -> Option<usize> {
+    let backslashes = backslashes(window.first_chunk()?);
+    let mut read = 0;
+    while read < BLOCK {
+        let rest = window.get(read..)?;
+        if rest.first() == Some(&b'\\') {
+            read += push_escape(rest, out)?;
+        } else {
+            let plain = ((backslashes >> read).trailing_zeros() as usize).min(BLOCK - read);
+            // A copy of a fixed size is faster than one of the exact size.
+            let length = out.len();
+            out.extend_from_slice(rest.first_chunk::<BLOCK>()?);
+            out.truncate(length + plain);
+            read += plain;
+        }
+    }
+    Some(read)
+}
+
+/// A mask with a bit for each backslash.
+#[inline(always)]
+fn backslashes(block: &[u8; BLOCK]) -> u64 {
+    let mut mask = 0;
+    for lanes in block.as_chunks::<LANES>().0.iter().rev() {
+        mask = mask << LANES | u64::from(u8x16::from_array(*lanes).simd_eq(u8x16::splat(b'\\')).to_bitmask());
+    }
+    mask
+}
+
+/// Appends the character of the escape at the start of `text`, and returns the length of the escape.
+#[inline(always)]
+fn push_escape(text: &[u8], out: &mut Vec<u8>) -> Option<usize> {
+    let letter = *text.get(1)?;
+    if letter != b'u' {
+        out.push(escaped(letter));
+        return Some(2);
+    }
+    let (read, character) = code_point(text)?;
+    let length = out.len();
+    let mut encoded = [0; 4];
+    character.encode_utf8(&mut encoded);
+    out.extend_from_slice(&encoded);
+    out.truncate(length + character.len_utf8());
+    Some(read)
 }
 
 #[inline(always)]
@@ -87,7 +114,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_string_is_decoded_as_the_json_parser_decodes_it(
-            content in r#"([a-zé你]{0,40}|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}|\\ud83d\\uDE00){0,30}"#,
+            content in r#"([a-zé你]{0,90}|\\["\\/bfnrt]|\\u[0-9a-fA-F]{4}|\\ud83d\\uDE00){0,30}"#,
         ) {
             let mut out = b"before".to_vec();
             let expected = serde_json::from_str::<String>(&format!("\"before{content}\"")).ok();
