@@ -5,7 +5,8 @@
 //! out of work, and then takes a *turn* that they can afford to wait for. A long prompt takes several turns
 //! (`slices.rs`). One that cannot be sliced leaves other endpoints free instead (`placement/headroom.rs`).
 //!
-//! A prompt that yields still gets a minimum share of its endpoint's time, and it is never rejected for yielding.
+//! A prompt that yields still gets a minimum share of its endpoint's time. It is rejected for yielding only if the
+//! queue is full, and its rivals are of a more urgent class.
 
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,7 @@ pub(super) struct TurnLane {
     pub(super) due: Mono,
     /// The tokens that it has yet to compute.
     tokens: u64,
+    are_rivals_more_urgent: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ pub(super) struct Turn {
     /// The request has been counted among the expected traffic.
     is_counted: bool,
     pub(super) has_yielded: bool,
+    /// The queue had no room for the prompt, so it yields no longer.
+    is_cut_short: bool,
 }
 
 /// The part of a prompt that an endpoint has yet to compute.
@@ -137,7 +141,8 @@ impl RequestState {
         let due = self.turn.lane.map_or(self.arrived.plus_ms(DUE_FACTOR * compute_us / 1_000), |lane| lane.due);
         let endpoint = if is_bound { Some(id) } else { None };
         let kind = if self.slices.has_begun() { Yielding::Started } else { terms.kind };
-        let lane = TurnLane { kind, endpoint, due, tokens: rest.tokens };
+        let are_rivals_more_urgent = terms.rivals.are_more_urgent;
+        let lane = TurnLane { kind, endpoint, due, tokens: rest.tokens, are_rivals_more_urgent };
         self.turn.lane = Some(lane);
         if !fleet.queue.is_empty() && fleet.queue.has_other_head(self.lane_of(fleet, next, false), self.place.ticket) {
             return Some(self.enqueue(fleet, next, WaitReason::Turn));
@@ -175,6 +180,9 @@ impl RequestState {
 
     /// The time at which the request stops yielding, so that it runs into neither its queue timeout nor its deadline.
     pub(super) fn yield_limit(&self) -> Mono {
+        if self.turn.is_cut_short {
+            return self.arrived;
+        }
         let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
         self.arrived.plus_ms((self.wait_ms() / 10 * 9).min(until_deadline_ms / 2))
     }
@@ -187,6 +195,17 @@ impl RequestState {
         if self.has_yielded_to_limit(now) {
             self.turn.lane = None;
         }
+    }
+
+    /// Stops yielding if the request has waited only for a turn within its own class. Returns whether it has stopped.
+    pub(super) fn cut_turn_short(&mut self) -> bool {
+        let is_within_class = self.turn.lane.is_some_and(|lane| !lane.are_rivals_more_urgent);
+        if !is_within_class || self.place.waited_for != Some(WaitReason::Turn) {
+            return false;
+        }
+        self.turn.is_cut_short = true;
+        self.turn.lane = None;
+        true
     }
 
     fn remainder(&self, endpoint: &Endpoint, choice: &Choice) -> Remainder {

@@ -192,7 +192,10 @@ impl RequestState {
 
     pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
         if self.place.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
-            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+            if !self.cut_turn_short() {
+                return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+            }
+            self.leave_queue(fleet, false);
         }
         self.proceed(fleet, next)
     }
