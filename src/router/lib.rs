@@ -29,6 +29,7 @@ mod request;
 mod response;
 mod router;
 mod rules;
+mod sharded_map;
 
 pub use cache::Blocks;
 pub use cache::PREFIX_HASH_VERSION;

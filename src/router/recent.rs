@@ -1,12 +1,9 @@
 //! A bounded map that evicts the least recently written entries.
 
-use std::collections::HashMap;
-
-use foldhash::fast::FixedState;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
-use super::copy_on_write::CopyOnWrite;
+use super::sharded_map::ShardedMap;
 
 /// The number of entries in one generation. The table keeps two generations, so it remembers at least this many of the
 /// newest entries, and at most twice as many.
@@ -17,20 +14,19 @@ const NEEDED_FOR_MS: u64 = 600_000;
 /// `overflow` table.
 const CLIENT_SHARE: usize = GENERATION / 8;
 
-type Map<V> = CopyOnWrite<HashMap<u64, V, FixedState>>;
-
 /// Two generations, keyed by hashes. When the new one is full, it replaces the old one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(bound(deserialize = "V: Clone + Deserialize<'de>"))]
 pub(crate) struct Recent<V> {
-    new: Map<V>,
-    old: Map<V>,
+    new: ShardedMap<V>,
+    old: ShardedMap<V>,
     old_since: Mono,
     dropped_early: u64,
     /// The entries that clients added beyond their share. They are kept apart, so that a flood from one client evicts
     /// only other excess entries.
     overflow: Option<Box<Recent<V>>>,
     /// The entries that each client has added to `new` since `counted_since`.
-    added: Map<usize>,
+    added: ShardedMap<usize>,
     counted_since: Mono,
 }
 
@@ -43,45 +39,46 @@ impl<V> Default for Recent<V> {
 
 impl<V: Copy> Recent<V> {
     pub(super) fn get(&self, key: u64) -> Option<V> {
-        let found = self.new.get(&key).or_else(|| self.old.get(&key)).copied();
+        let found = self.new.get(key).or_else(|| self.old.get(key)).copied();
         found.or_else(|| self.overflow.as_ref()?.get(key))
     }
 
     pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut V> {
-        let generation = [&mut self.new, &mut self.old].into_iter().find(|map| map.contains_key(&key));
-        generation.and_then(|map| map.get_mut(&key)).or_else(|| self.overflow.as_mut()?.get_mut(key))
+        let found = self.new.get_mut(key).or_else(|| self.old.get_mut(key));
+        found.or_else(|| self.overflow.as_mut()?.get_mut(key))
     }
 
     /// Writes an entry that counts towards a client's share.
     pub(super) fn insert_for(&mut self, client: u64, now: Mono, key: u64, value: V) {
         if now.ms_since(self.counted_since) >= NEEDED_FOR_MS {
-            self.added = Map::default();
+            self.added = ShardedMap::default();
             self.counted_since = now;
         }
-        if !self.new.contains_key(&key) {
+        if self.new.get(key).is_none() {
             self.remove(key);
-            if self.added.get(&client).is_some_and(|added| *added >= CLIENT_SHARE) || self.added.len() >= GENERATION {
+            let added = self.added.get(client).copied().unwrap_or(0);
+            if added >= CLIENT_SHARE || self.added.len() >= GENERATION {
                 return self.overflow.get_or_insert_default().insert(now, key, value);
             }
-            *self.added.entry(client).or_default() += 1;
+            self.added.insert(client, added + 1);
         }
         self.insert(now, key, value);
     }
 
     pub(super) fn insert(&mut self, now: Mono, key: u64, value: V) {
-        remove_from(&mut self.old, key);
+        self.old.remove(key);
         self.new.insert(key, value);
         if self.new.len() >= GENERATION {
             let is_early = now.ms_since(std::mem::replace(&mut self.old_since, now)) < NEEDED_FOR_MS;
             self.dropped_early += if is_early { self.old.len() as u64 } else { 0 };
             self.old = std::mem::take(&mut self.new);
-            self.added = Map::default();
+            self.added = ShardedMap::default();
         }
     }
 
     pub(super) fn remove(&mut self, key: u64) {
-        remove_from(&mut self.new, key);
-        remove_from(&mut self.old, key);
+        self.new.remove(key);
+        self.old.remove(key);
         self.overflow.iter_mut().for_each(|overflow| overflow.remove(key));
     }
 
@@ -94,13 +91,6 @@ impl<V: Copy> Recent<V> {
     /// The entries that were dropped while they may still have been needed.
     pub(super) fn dropped_early(&self) -> u64 {
         self.dropped_early + self.overflow.as_ref().map_or(0, |overflow| overflow.dropped_early)
-    }
-}
-
-/// Removes a key. Checks for it first, because any write would copy a map that is shared with a snapshot.
-fn remove_from<V: Clone>(map: &mut Map<V>, key: u64) {
-    if map.contains_key(&key) {
-        map.remove(&key);
     }
 }
 
@@ -130,7 +120,7 @@ mod tests {
         assert_eq!([0, size, 3 * size].map(|key| map.get(key)), [Some(0), None, Some(3 * size)]);
         assert!(map.dropped_early() > 0);
         map.insert_for(2, Mono(0).plus_ms(NEEDED_FOR_MS), 3 * size, 7);
-        assert_eq!(map.new.get(&(3 * size)), Some(&7), "a client's share is renewed");
+        assert_eq!(map.new.get(3 * size), Some(&7), "a client's share is renewed");
         map.remove(3 * size);
         assert_eq!(map.get(3 * size), None);
     }
