@@ -24,6 +24,7 @@ mod weights;
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
 
+use super::copy_on_write::CopyOnWrite;
 use super::engines::{Engines, Target};
 use super::health::Health;
 use super::paths::Paths;
@@ -46,7 +47,7 @@ pub use weights::Weights;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(super) affinity: Affinity,
-    pub(super) recent_prompts: RecentPrompts,
+    pub(super) recent_prompts: CopyOnWrite<RecentPrompts>,
     /// The sequence number of the last choice. It orders endpoints by their last use and, with `seed`, drives the
     /// `random` policy.
     pub(super) choices: u64,
@@ -56,16 +57,24 @@ pub(crate) struct History {
     /// The fleet is searched through shortlists.
     #[serde(default)]
     is_fleet_large: bool,
+    /// See [`Router::for_dry_run`](crate::Router::for_dry_run).
+    #[serde(skip)]
+    pub(super) is_dry_run: bool,
 }
 
 impl History {
     pub(super) fn record(&mut self, now: Mono, demand: &RequestProfile, choice: &Choice) {
         self.affinity.move_session(now, demand, choice.purpose, choice.target.endpoint);
         self.record_prefix_use(now, choice.prefix_use);
-        if choice.remembers_prompt {
+        if self.remembers(choice) {
             self.recent_prompts.push(&choice.target.engine.name, choice.target.endpoint.rank, &demand.blocks);
         }
         self.choices = choice.target.choice;
+    }
+
+    /// Whether the choice's prompt is recorded as cached on its endpoint.
+    pub(crate) fn remembers(&self, choice: &Choice) -> bool {
+        choice.remembers_prompt && !self.is_dry_run
     }
 
     pub(crate) fn record_prefix_use(&mut self, now: Mono, prefix_use: Option<PrefixUse>) {

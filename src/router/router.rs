@@ -245,6 +245,15 @@ impl Router {
         Self { fleet: Fleet::new(seed), ..Self::default() }
     }
 
+    /// A copy in which to see where one request would go. It remembers no prompt, because that would copy the prefix
+    /// indexes, which it shares with this router.
+    #[must_use]
+    pub fn for_dry_run(&self) -> Self {
+        let mut copy = self.clone();
+        copy.fleet.placement.is_dry_run = true;
+        copy
+    }
+
     /// The engines as the router sees them.
     #[must_use]
     pub fn fleet(&self) -> &Fleet {

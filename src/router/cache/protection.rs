@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::prefix::{Blocks, samples};
 use super::reuse::{LastUse, Protection};
+use crate::copy_on_write::CopyOnWrite;
 use crate::engines::{Endpoint, EndpointId, Engines};
 use crate::placement::{Choice, Pick, RecentPrompts};
 use crate::request::{RequestProfile, hash_of};
@@ -71,7 +72,12 @@ impl Protection {
             && 2 * uncached + shared.last().map_or(0, |(_, span)| demand.tokens_of_blocks(span.end)) > demand.tokens
     }
 
-    pub(crate) fn refresh(&mut self, now: Mono, engines: &mut Engines, recent_prompts: &mut RecentPrompts) {
+    pub(crate) fn refresh(
+        &mut self,
+        now: Mono,
+        engines: &mut Engines,
+        recent_prompts: &mut CopyOnWrite<RecentPrompts>,
+    ) {
         let elapsed_ms = now.since(std::mem::replace(&mut self.refreshed_at, now)).as_secs_f64() * 1e3;
         for engine in engines.iter_mut() {
             let reuse = self.models.entry(hash_of(engine.base_model())).or_default();
@@ -127,8 +133,7 @@ impl Protection {
     ) -> Option<PinnedPrompt> {
         let endpoint = choice.target.endpoint;
         let computed = choice.target.uncached_tokens;
-        let engine =
-            engines.by_id(endpoint.engine).filter(|it| choice.remembers_prompt && !it.status.lacks_prefix_cache)?;
+        let engine = engines.by_id(endpoint.engine).filter(|it| !it.status.lacks_prefix_cache)?;
         let model = hash_of(engine.base_model());
         let mut evicted = 0;
         for (block, last) in samples(&demand.blocks).filter_map(|(it, _)| Some((it, self.last_uses.get(it)?))) {
@@ -156,7 +161,7 @@ impl Protection {
         &mut self,
         now: Mono,
         engines: &mut Engines,
-        recent_prompts: &mut RecentPrompts,
+        recent_prompts: &mut CopyOnWrite<RecentPrompts>,
         prompt: PinnedPrompt,
         is_computed: bool,
     ) {

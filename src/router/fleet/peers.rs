@@ -86,7 +86,7 @@ impl Fleet {
     /// Returns the next update for a peer gateway, and the number of prompts that were dropped before they could be
     /// sent to that peer. `cursor` tracks what the peer has been sent, and starts as `None`.
     pub fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
-        let RecentPrompts { prompts, dropped, .. } = &self.placement.recent_prompts;
+        let RecentPrompts { prompts, dropped, .. } = &*self.placement.recent_prompts;
         let total = dropped + prompts.len();
         let known = cursor.replace(total).unwrap_or(total);
         let new = prompts.iter().skip(known.saturating_sub(*dropped));

@@ -89,6 +89,9 @@ impl Dispatcher<'_> {
     }
 
     pub(crate) fn pin(&mut self, demand: &RequestProfile, urgency: u8, choice: &Choice) -> Option<PinnedPrompt> {
+        if !self.fleet.placement.remembers(choice) {
+            return None;
+        }
         self.fleet.protection.pin(&mut self.fleet.engines, demand, urgency, choice)
     }
 

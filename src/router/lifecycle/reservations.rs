@@ -13,11 +13,12 @@ impl Dispatcher<'_> {
     /// the leg's prompt, and then its response or its claim on a decode endpoint.
     pub(crate) fn reserve(&mut self, demand: &RequestProfile, choice: &Choice, source: Option<&Target>) {
         let now = self.fleet.now;
-        let Choice { target, purpose, remembers_prompt, is_slice, .. } = choice;
+        let Choice { target, purpose, is_slice, .. } = choice;
+        let remembers_prompt = self.fleet.placement.remembers(choice);
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
-        if *remembers_prompt && let Some(engine) = self.fleet.engines.by_id(target.endpoint.engine) {
+        if remembers_prompt && let Some(engine) = self.fleet.engines.by_id(target.endpoint.engine) {
             self.fleet.placement.homes.record_prompt(engine, &demand.blocks);
         }
         if source.is_none() {
@@ -34,7 +35,7 @@ impl Dispatcher<'_> {
         endpoint.served_at = now;
         let index_uses = endpoint.prefixes.use_count();
         let mut new_blocks = 0;
-        if *remembers_prompt {
+        if remembers_prompt {
             if demand.is_text {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
             }

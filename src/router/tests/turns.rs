@@ -417,3 +417,26 @@ fn a_gateway_minds_the_chats_and_the_slices_of_another() {
     assert_eq!(gateway.sit_out(request), 91 - 18);
     assert!(gateway.now_at(request).starts_with("slice w0"));
 }
+
+#[test]
+fn a_full_queue_rejects_a_prompt_for_yielding_only_to_a_more_urgent_class() {
+    for (class, expected) in [(CHAT, "aggregated w0"), (BATCH, "503 engines_full")] {
+        let mut gateway = one_worker(CHAT);
+        gateway.ask(CHAT, 'a', 4_000);
+        let (long, step) = gateway.ask(class, 'b', 20_000);
+        assert_eq!(step, "wait");
+        gateway.send(Input::RequestLimit(2));
+        gateway.ask(CHAT, 'c', 100);
+        assert_eq!(gateway.now_at(long), expected);
+    }
+}
+
+#[test]
+fn a_dry_run_chooses_as_the_router_does_but_remembers_no_prompt() {
+    let mut live = one_worker(CHAT);
+    let mut dry = Gateway { router: live.router.for_dry_run(), ..live.clone() };
+    let known = live.fleet().engines.prefixes(&name("w0"), 0);
+    assert_eq!(dry.ask(CHAT, 'a', 4_000), live.ask(CHAT, 'a', 4_000));
+    assert_eq!(dry.fleet().engines.prefixes(&name("w0"), 0), known);
+    assert!(live.fleet().engines.prefixes(&name("w0"), 0).len() > known.len());
+}

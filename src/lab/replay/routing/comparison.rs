@@ -195,7 +195,7 @@ impl Comparer<'_> {
             *limits = Some(changed);
         }
         self.result.routed_again += 1;
-        let changed = dry_run(router.clone(), now, begin);
+        let changed = dry_run(router, now, begin);
         self.pending.insert(*request, Pending { would_wait: changed.is_none(), changed, choices: Vec::new() });
     }
 

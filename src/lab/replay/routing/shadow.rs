@@ -81,8 +81,9 @@ impl<'a> Shadow<'a> {
 /// Routes one request as if its prefill took no time. Returns the request's KV path (if it is split) and its routing
 /// trace. Returns `None` if the request would be queued, because its path would then depend on a later state of the
 /// fleet.
-pub(super) fn dry_run(mut router: Router, now: Now, begin: Input) -> Option<(Option<RankPath>, Trace)> {
+pub(super) fn dry_run(router: &Router, now: Now, begin: Input) -> Option<(Option<RankPath>, Trace)> {
     let request = begin.request()?;
+    let mut router = router.for_dry_run();
     let mut run = Run { router: &mut router, now, decisions: Vec::new() };
     let first = run.step(begin);
     let mut step = run.place(request, first);
