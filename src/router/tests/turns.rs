@@ -418,17 +418,29 @@ fn a_gateway_minds_the_chats_and_the_slices_of_another() {
     assert!(gateway.now_at(request).starts_with("slice w0"));
 }
 
+/// Lets a long prompt wait for a turn, and overfills the queue with a short one of the class `next`. Returns the long
+/// prompt's next step.
+fn after_shedding(class: Class, next: Class, max_sessions: u32) -> String {
+    let mut gateway = one_worker(CHAT);
+    gateway.change("w0", |status| status.load.max_sessions = max_sessions);
+    gateway.ask(CHAT, 'a', 4_000);
+    let (long, step) = gateway.ask(class, 'b', 20_000);
+    assert_eq!(step, "wait");
+    gateway.send(Input::RequestLimit(2));
+    assert_eq!(gateway.ask(next, 'c', 100).1, "aggregated w0");
+    gateway.now_at(long)
+}
+
 #[test]
-fn a_full_queue_rejects_a_prompt_for_yielding_only_to_a_more_urgent_class() {
-    for (class, expected) in [(CHAT, "aggregated w0"), (BATCH, "503 engines_full")] {
-        let mut gateway = one_worker(CHAT);
-        gateway.ask(CHAT, 'a', 4_000);
-        let (long, step) = gateway.ask(class, 'b', 20_000);
-        assert_eq!(step, "wait");
-        gateway.send(Input::RequestLimit(2));
-        gateway.ask(CHAT, 'c', 100);
-        assert_eq!(gateway.now_at(long), expected);
-    }
+fn a_full_queue_lets_a_prompt_start_that_yields_only_within_its_class() {
+    assert_eq!(after_shedding(CHAT, CHAT, 10), "aggregated w0");
+}
+
+#[test]
+fn a_full_queue_rejects_a_prompt_that_yields_to_a_more_urgent_class_or_cannot_start() {
+    assert_eq!(after_shedding(BATCH, CHAT, 10), "503 engines_full");
+    assert_eq!(after_shedding(CHAT, Class { urgency: 90, ..CHAT }, 10), "503 engines_full");
+    assert_eq!(after_shedding(CHAT, CHAT, 2), "503 engines_full");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! (`slices.rs`). One that cannot be sliced leaves other endpoints free instead (`placement/headroom.rs`).
 //!
 //! A prompt that yields still gets a minimum share of its endpoint's time. It is rejected for yielding only if the
-//! queue is full, and its rivals are of a more urgent class.
+//! queue is full and it yields to a more urgent class.
 
 use seam_types::core::Mono;
 use serde::{Deserialize, Serialize};
@@ -50,7 +50,6 @@ pub(super) struct TurnLane {
     pub(super) due: Mono,
     /// The tokens that it has yet to compute.
     tokens: u64,
-    are_rivals_more_urgent: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -61,8 +60,8 @@ pub(super) struct Turn {
     /// The request has been counted among the expected traffic.
     is_counted: bool,
     pub(super) has_yielded: bool,
-    /// The queue had no room for the prompt, so it yields no longer.
-    is_cut_short: bool,
+    /// The full queue has just shed the request, so it must start now or be rejected.
+    pub(super) is_shed: bool,
 }
 
 /// The part of a prompt that an endpoint has yet to compute.
@@ -141,8 +140,7 @@ impl RequestState {
         let due = self.turn.lane.map_or(self.arrived.plus_ms(DUE_FACTOR * compute_us / 1_000), |lane| lane.due);
         let endpoint = if is_bound { Some(id) } else { None };
         let kind = if self.slices.has_begun() { Yielding::Started } else { terms.kind };
-        let are_rivals_more_urgent = terms.rivals.are_more_urgent;
-        let lane = TurnLane { kind, endpoint, due, tokens: rest.tokens, are_rivals_more_urgent };
+        let lane = TurnLane { kind, endpoint, due, tokens: rest.tokens };
         self.turn.lane = Some(lane);
         if !fleet.queue.is_empty() && fleet.queue.has_other_head(self.lane_of(fleet, next, false), self.place.ticket) {
             return Some(self.enqueue(fleet, next, WaitReason::Turn));
@@ -174,15 +172,13 @@ impl RequestState {
             && !self.excluded.decode.is_retry
             && !self.history.is_continuation()
             && !self.hedge.is_hedged
+            && !self.turn.is_shed
             && !choice.target.is_failing
             && now < self.yield_limit()
     }
 
     /// The time at which the request stops yielding, so that it runs into neither its queue timeout nor its deadline.
     pub(super) fn yield_limit(&self) -> Mono {
-        if self.turn.is_cut_short {
-            return self.arrived;
-        }
         let until_deadline_ms = self.deadline.map_or(u64::MAX, |deadline| deadline.ms_since(self.arrived));
         self.arrived.plus_ms((self.wait_ms() / 10 * 9).min(until_deadline_ms / 2))
     }
@@ -197,15 +193,11 @@ impl RequestState {
         }
     }
 
-    /// Stops yielding if the request has waited only for a turn within its own class. Returns whether it has stopped.
-    pub(super) fn cut_turn_short(&mut self) -> bool {
-        let is_within_class = self.turn.lane.is_some_and(|lane| !lane.are_rivals_more_urgent);
-        if !is_within_class || self.place.waited_for != Some(WaitReason::Turn) {
-            return false;
-        }
-        self.turn.is_cut_short = true;
-        self.turn.lane = None;
-        true
+    /// Whether the prompt waits for a turn, although no more urgent class has traffic.
+    pub(super) fn yields_only_to_equals(&self, fleet: &Fleet) -> bool {
+        let Some(pool) = fleet.engines.pool_of(&self.demand) else { return false };
+        let rivals = fleet.queue.expected.rivals(pool, &self.class, 0, false);
+        self.turn.lane.is_some() && rivals.is_none_or(|rivals| !rivals.are_more_urgent)
     }
 
     fn remainder(&self, endpoint: &Endpoint, choice: &Choice) -> Remainder {

@@ -192,12 +192,23 @@ impl RequestState {
 
     pub(super) fn on_waited(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
         if self.place.ticket.is_some_and(|ticket| fleet.queue.was_shed(ticket)) {
-            if !self.cut_turn_short() {
-                return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
-            }
-            self.leave_queue(fleet, false);
+            return self.on_shed(fleet, next);
         }
         self.proceed(fleet, next)
+    }
+
+    /// Rejects a request that the full queue has shed. If it only waited for a turn among equally urgent requests, it
+    /// first gets one chance to start, because that wait rests on an estimate.
+    fn on_shed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
+        if !self.yields_only_to_equals(fleet) {
+            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
+        }
+        self.leave_queue(fleet, false);
+        self.turn.lane = None;
+        self.turn.is_shed = true;
+        let step = self.proceed(fleet, next);
+        self.turn.is_shed = false;
+        step
     }
 
     fn lane(&self, fleet: &Fleet, next: NextAttempt) -> LaneId {
@@ -287,6 +298,9 @@ impl RequestState {
     fn wait_within_limits(&mut self, now: Mono, next: NextAttempt, wake_at: Mono) -> Step {
         if let Some(rejection) = self.reject_if_late(now) {
             return rejection;
+        }
+        if self.turn.is_shed {
+            return self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned());
         }
         if self.history.is_optional {
             return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
