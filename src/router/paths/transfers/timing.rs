@@ -148,12 +148,16 @@ impl Transfers {
     /// probably faulty.
     fn start(&mut self, cx: Context<'_>, estimates: &Estimates, mut new: Transfer) -> Option<&Transfer> {
         let newest = self.in_flight.values().rev().take(MAX_IN_FLIGHT);
+        let has_suspects = !estimates.is_all_clear();
         let mut sent = 0;
         let mut received = 0;
         let mut stretched = Vec::new();
         for other in newest.filter(|it| it.path.shares_nic_with(new.path)) {
             if !other.is_young(cx.now) {
-                if other.path.from != new.path.from && estimates.is_likely_faulty_sender(other.path.from) {
+                if has_suspects
+                    && other.path.from != new.path.from
+                    && estimates.is_likely_faulty_sender(other.path.from)
+                {
                     received += other.new_tokens;
                 }
                 continue;
