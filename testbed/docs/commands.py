@@ -77,6 +77,18 @@ def readme_example(state: Path, started: list[Process], heading: str, config_nam
     require(shown, run(requests))
 
 
+def readme_demo(state: Path, started: list[Process]) -> None:
+    """Through Seam, fewer chats are late beside the batch job, and fewer take the gray path."""
+    command = "seamctl demo --targets"
+    if f"\n{command} " not in (ROOT / "README.md").read_text():
+        raise RuntimeError("the README begins with another demo")
+    output = run(f"{command} --json")
+    _, batch, gray = json.loads(output)["phases"]
+    for phase, figure in (batch, "missed"), (gray, "missed"), (gray, "on_gray_path"):
+        if 2 * phase["seam"][figure] > phase["round_robin"][figure]:
+            raise RuntimeError(f"Seam does not halve {figure} in the phase {phase['phase']}:\n{output}")
+
+
 def readme_target(state: Path, started: list[Process]) -> None:
     readme_example(state, started, "Hold a target beside a batch job", "chat.toml")
 
@@ -131,7 +143,8 @@ def main() -> None:
     with tempfile.NamedTemporaryFile() as hosts:
         Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
-    for page in gateway_page, readme_target, readme_class, first_mesh, readme_pool, readme_prefill_and_decode:
+    readme_pages = readme_demo, readme_target, readme_class, readme_pool, readme_prefill_and_decode
+    for page in gateway_page, first_mesh, *readme_pages:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:

@@ -109,6 +109,8 @@ async fn the_demo_avoids_faults_and_keeps_serving_until_interrupted() {
 #[tokio::test]
 async fn options_of_the_other_demo_are_refused() {
     run(&["demo", "--gateway", "--requests", "5"]).await.assert_fails(2, "cannot be used with");
+    run(&["demo", "--targets", "--verbose"]).await.assert_fails(2, "cannot be used with");
+    run(&["demo", "--targets", "--gateway"]).await.assert_fails(2, "cannot be used with");
 }
 
 /// A gateway with one engine, named `first`, and the URL of its control API.

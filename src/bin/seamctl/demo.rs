@@ -1,12 +1,17 @@
-//! `seamctl demo`: path selection on one machine, or with `--gateway` the gateway in front of mock engines.
+//! `seamctl demo`: path selection on one machine, or with `--targets` or `--gateway` the gateway in front of mock
+//! engines.
 
+mod chat;
+mod client;
+mod deployment;
 mod gateway;
+mod targets;
 
 use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use seam_io::trace::KvModel;
 use seam_tools::demo::noise::Noise;
 use seam_tools::demo::run::{Audience, start, summary};
@@ -18,11 +23,18 @@ use crate::paint;
 use crate::shell;
 use crate::signals::stop_on_signals;
 
+const PATH_DEMO_FLAGS: [&str; 8] =
+    ["prefill", "decode", "trace", "model", "requests", "speedup", "journal_dir", "verbose"];
+
 /// The flags of `seamctl demo`.
 #[derive(Args)]
+#[command(group = ArgGroup::new("of_gateway").conflicts_with_all(PATH_DEMO_FLAGS))]
 pub(crate) struct Demo {
+    /// Show latency targets instead: chats beside a batch job and on a gray KV path, with Seam and with round robin.
+    #[arg(long, group = "of_gateway")]
+    targets: bool,
     /// Show the gateway instead: mock engines, conversations and faults, with Seam and with round robin.
-    #[arg(long, conflicts_with_all = ["prefill", "decode", "trace", "model", "requests", "speedup", "journal_dir"])]
+    #[arg(long, group = "of_gateway")]
     gateway: bool,
     /// Prefill hosts, 1 to 8.
     #[arg(
@@ -71,14 +83,21 @@ pub(crate) struct Demo {
     /// Keep each host's journal in a subdirectory of this one, for `seamctl replay` and `seamctl timeline`.
     #[arg(long, value_name = "DIR")]
     journal_dir: Option<PathBuf>,
-    /// Keep the agents running for inspection, until interrupted.
+    /// Keep the demo running for inspection, until interrupted.
     #[arg(long)]
     keep: bool,
     /// Also print the counters of every second, and the tables by class.
-    #[arg(long, conflicts_with = "gateway")]
+    #[arg(long)]
     verbose: bool,
     /// Print the summary as one JSON object; progress goes to standard error.
     #[arg(long)]
+    json: bool,
+}
+
+/// The flags that apply with `--targets` and `--gateway`.
+struct GatewayOptions {
+    seed: u64,
+    keep: bool,
     json: bool,
 }
 
@@ -89,8 +108,12 @@ impl Demo {
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
         }
         let stop = stop_on_signals()?;
+        let gateway_options = GatewayOptions { seed: self.seed, keep: self.keep, json: self.json };
+        if self.targets {
+            return targets::run(gateway_options, &stop).await;
+        }
         if self.gateway {
-            return gateway::run(gateway::Options { seed: self.seed, keep: self.keep, json: self.json }, &stop).await;
+            return gateway::run(gateway_options, &stop).await;
         }
         let noise = Noise::measure().await;
         let requests = if self.speedup.is_some() { Options::default().requests } else { noise.requests() };

@@ -41,7 +41,7 @@ use clap_complete::Shell;
 use exit::Failure;
 
 /// Inspects and controls Seam, an OpenAI-compatible gateway for vLLM and SGLang fleets.
-/// Try it without a GPU: seamctl demo --gateway
+/// Try it without a GPU: seamctl demo --targets
 #[derive(Parser)]
 #[command(verbatim_doc_comment)]
 #[command(name = "seamctl", version = seam_journal::BUILD, max_term_width = 100, arg_required_else_help = true, after_help = exit::STATUSES)]
@@ -52,8 +52,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a demo on this machine: a gray failure of a KV transfer path, or with --gateway the gateway in front of mock
-    /// engines.
+    /// Run a demo on this machine: a gray failure of a KV transfer path, or with --targets or --gateway the gateway in
+    /// front of mock engines.
     Demo(demo::Demo),
     /// Run a mock vLLM or SGLang engine, to try or test a gateway without a GPU.
     #[command(after_help = mock_engine::EXAMPLES)]

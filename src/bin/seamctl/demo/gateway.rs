@@ -1,28 +1,26 @@
 //! `seamctl demo --gateway`: runs the same conversations and faults under Seam's policy and under round robin.
 //!
-//! Each policy has its own `deployment` of mock engines and a gateway. Both get the `workload` at the same time through
-//! `client`, phase by phase, and `report` compares what the clients measured.
+//! Each policy has its own deployment of mock engines and a gateway. Both get the `workload` at the same time, in
+//! `phases`, and `report` compares what the clients measured.
 
-mod client;
-mod deployment;
+mod phases;
 mod report;
 mod workload;
 
 use std::convert::Infallible;
-use std::io::Write;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use seam_findings::found::Found;
 use seam_findings::why::Explanation;
 use seam_router::EngineView;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{clear_progress_line, progress};
+use super::deployment::Deployment;
+use super::{GatewayOptions, clear_progress_line, progress};
 use crate::engines::condition;
-use crate::exit::{Failure, print};
-use deployment::{Deployment, ENGINES, GARBLING_ENGINE, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
+use crate::exit::Failure;
+use phases::{ENGINES, GARBLING_ENGINE, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
 use report::{Endpoints, Explained, PhaseReport, Report};
 use workload::{Conversation, Phase};
 
@@ -32,19 +30,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 const ROUND_ROBIN: [&str; 3] = ["gateway.policy=round_robin", "gateway.resume=off", "gateway.output_check=off"];
 
-/// The flags of `seamctl demo` that apply with `--gateway`.
-pub(super) struct Options {
-    pub(super) seed: u64,
-    pub(super) keep: bool,
-    pub(super) json: bool,
-}
-
-pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<(), Failure> {
-    let intro =
-        format!("Starting two gateways, Seam and round robin, each in front of its own {ENGINES} mock vLLM engines.");
+pub(super) async fn run(options: GatewayOptions, stop: &CancellationToken) -> Result<(), Failure> {
+    let intro = format!(
+        "Starting two gateways, Seam and round robin, each in front of its own {} mock vLLM engines.",
+        ENGINES.len()
+    );
     progress(&intro, false);
-    let seam = Deployment::start(&[]).await.map_err(Failure::failed)?;
-    let baseline = Deployment::start(&ROUND_ROBIN).await.map_err(Failure::failed)?;
+    let seam = Deployment::start(&ENGINES, &[]).await.map_err(Failure::failed)?;
+    let baseline = Deployment::start(&ENGINES, &ROUND_ROBIN).await.map_err(Failure::failed)?;
     let report = stop.run_until_cancelled(compare(&seam, &baseline, options.seed)).await;
     clear_progress_line();
     baseline.shutdown().await;
@@ -55,17 +48,7 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
     report.endpoints = options.keep.then(|| Endpoints::of(&seam));
     let text =
         if options.json { serde_json::to_string(&report).map_err(Failure::failed)? + "\n" } else { report.text() };
-    if options.keep {
-        // Wait only if the URLs were printed. If standard output is closed, nobody can learn them.
-        let mut out = std::io::stdout();
-        if out.write_all(text.as_bytes()).and_then(|()| out.flush()).is_ok() {
-            stop.cancelled().await;
-        }
-        seam.shutdown().await;
-    } else {
-        seam.shutdown().await;
-        print(&text)?;
-    }
+    seam.finish(&text, options.keep, stop).await?;
     match report.phases.iter().map(PhaseReport::unexpected_failures).sum::<usize>() {
         0 => Ok(()),
         failed => Err(Failure::failed(anyhow!("{failed} of the requests through Seam failed; see the summary"))),
@@ -93,7 +76,9 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
             Phase::Garbled => format!("{GARBLING_ENGINE} answers with garbage, at full speed and with status 200"),
         };
         progress(&format!("Phase {number} of {}: {event}.", Phase::ALL.len()), false);
-        let both = async { tokio::join!(seam.run(phase, &conversations), baseline.run(phase, &conversations)) };
+        let both = async {
+            tokio::join!(phases::run(seam, phase, &conversations), phases::run(baseline, phase, &conversations))
+        };
         let (with_seam, with_baseline) = tokio::select! {
             results = both => results,
             never = narrate(seam, baseline, phase, &conversations, &mut known) => match never {},
@@ -119,6 +104,8 @@ async fn narrate(
 ) -> Infallible {
     let total: usize = conversations.iter().map(|conversation| conversation.turns_in(phase).count()).sum();
     let start = Instant::now();
+    let our_earlier = seam.finished();
+    let their_earlier = baseline.finished();
     let mut next_progress = PROGRESS_INTERVAL;
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
@@ -134,8 +121,8 @@ async fn narrate(
         if elapsed >= next_progress || crate::paint::can_overwrite_line() {
             next_progress = elapsed + PROGRESS_INTERVAL;
             let seconds = elapsed.as_secs_f64();
-            let ours = seam.finished();
-            let theirs = baseline.finished();
+            let ours = seam.finished() - our_earlier;
+            let theirs = baseline.finished() - their_earlier;
             progress(
                 &format!("  {seconds:4.1} s  of {total} requests, Seam has finished {ours}, round robin {theirs}"),
                 true,
@@ -149,7 +136,7 @@ async fn narrate(
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {
-        let Ok(found) = seam.api.get::<Found>(&format!("/v1/requests/{id}")).await else { continue };
+        let Some(found) = seam.find(id).await else { continue };
         let Ok(why) = Explanation::of(id, &found) else { continue };
         // Check which engine failed, because `failed` is also set on an attempt whose stream was moved off the slow
         // engine.

@@ -6,9 +6,11 @@ use std::time::Duration;
 use seam_types::stats::quantile;
 use serde::Serialize;
 
-use super::client::Response;
-use super::deployment::{Deployment, GARBLING_ENGINE, KILLED_ENGINE, Measured, SLOW_ENGINE, SLOWDOWN};
-use super::workload::{MODEL, Phase};
+use super::phases::{GARBLING_ENGINE, KILLED_ENGINE, Measured, SLOW_ENGINE, SLOWDOWN};
+use super::workload::Phase;
+use crate::demo::chat::MODEL;
+use crate::demo::client::Response;
+use crate::demo::deployment::Deployment;
 use crate::paint::{one_line, printable};
 use crate::table::{or_dash, paragraph};
 
@@ -220,8 +222,8 @@ fn table(phases: &[PhaseReport]) -> String {
 mod tests {
     use tokio::time::Instant;
 
-    use super::super::client::Outcome;
     use super::*;
+    use crate::demo::client::Outcome;
 
     #[test]
     fn percentiles_are_by_nearest_rank() {

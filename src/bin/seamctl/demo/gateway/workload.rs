@@ -1,20 +1,17 @@
 //! Generates multi-turn conversations from a seed. Each is about one document and has a fixed schedule.
 //!
-//! The mock's output depends only on its prompt, so every request, history included, is known in advance. Both
-//! gateways therefore get the same bytes, and every response can be checked.
+//! Every request, history included, is known in advance, so both gateways get the same bytes.
 
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use seam_mock::expected_text;
 use serde::Serialize;
 use serde_json::json;
 
-/// The model that the mock engines serve.
-pub(super) const MODEL: &str = "tiny";
+use crate::demo::chat::{Chat, text};
+
 const TURNS: usize = 5;
 const SYSTEM_PROMPT_TOKENS: usize = 100;
 const DOCUMENT_TOKENS: Range<usize> = 1_000..2_000;
@@ -69,14 +66,10 @@ impl Conversation {
 /// One streaming chat request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Turn {
-    /// The request's `x-request-id`.
-    pub(super) id: String,
     phase: Phase,
     /// The send time, relative to the start of its phase. The client also waits for the response to the previous turn.
     pub(super) due: Duration,
-    pub(super) body: Bytes,
-    pub(super) output_tokens: usize,
-    pub(super) expected_text: String,
+    pub(super) chat: Chat,
 }
 
 pub(super) fn generate(seed: u64) -> Vec<Conversation> {
@@ -98,21 +91,13 @@ fn conversation(random: &mut ChaCha8Rng, number: usize, system_prompt: &str, mut
         let Some((phase, due)) = Phase::at(time) else { break };
         let tokens = random.random_range(if turn == 1 { DOCUMENT_TOKENS } else { QUESTION_TOKENS });
         messages.push(json!({"role": "user", "content": text(random, tokens)}));
-        let output_tokens = random.random_range(OUTPUT_TOKENS);
-        let body = json!({"model": MODEL, "messages": messages, "max_tokens": output_tokens, "stream": true});
-        let expected_text = expected_text(&body);
-        messages.push(json!({"role": "assistant", "content": expected_text}));
         let id = format!("chat-{number}-turn-{turn}");
-        turns.push(Turn { id, phase, due, body: body.to_string().into(), output_tokens, expected_text });
+        let chat = Chat::new(id, "interactive", &messages, random.random_range(OUTPUT_TOKENS));
+        messages.push(json!({"role": "assistant", "content": chat.expected_text}));
+        turns.push(Turn { phase, due, chat });
         time += Duration::from_millis(random.random_range(TURN_GAP_MS));
     }
     Conversation { turns }
-}
-
-/// Generates random words of four bytes each, which the mock engine counts as one token.
-fn text(random: &mut ChaCha8Rng, tokens: usize) -> String {
-    let word = |[a, b, c, _]: [u8; 4]| [b' ', b'a' + a % 26, b'a' + b % 26, b'a' + c % 26].map(char::from);
-    (0..tokens).flat_map(|_| word(random.random::<u32>().to_le_bytes())).collect()
 }
 
 #[cfg(test)]
@@ -132,12 +117,12 @@ mod tests {
     fn a_turn_repeats_the_history_and_the_last_response() {
         let turns = generate(1).swap_remove(0).turns;
         assert_eq!(turns.len(), TURNS);
-        let messages = |turn: &Turn| serde_json::from_slice::<Value>(&turn.body).unwrap()["messages"].take();
+        let messages = |turn: &Turn| serde_json::from_slice::<Value>(&turn.chat.body).unwrap()["messages"].take();
         let first = messages(&turns[0]);
         let second = messages(&turns[1]);
         assert_eq!(first.as_array().unwrap()[..], second.as_array().unwrap()[..2]);
-        assert_eq!(second[2]["content"], turns[0].expected_text);
-        assert_eq!(turns[0].expected_text.len(), 4 * turns[0].output_tokens);
+        assert_eq!(second[2]["content"], turns[0].chat.expected_text);
+        assert_eq!(turns[0].chat.expected_text.len(), 4 * turns[0].chat.output_tokens);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use seam_types::sse;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::workload::Turn;
+use super::chat::Chat;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ pub(super) struct Outcome {
 
 /// A complete response with the expected text.
 pub(super) struct Response {
-    /// The name of the mock on which the stream began, from `system_fingerprint`.
+    /// The name of the mock on which the stream began, or `PREFILL>DECODE` for a split request.
     pub(super) engine: String,
     pub(super) first_token: Duration,
     pub(super) total: Duration,
@@ -55,19 +55,21 @@ impl ChatClient {
         }
     }
 
-    pub(super) async fn send(&self, turn: &Turn) -> Outcome {
+    pub(super) async fn send(&self, chat: &Chat) -> Outcome {
         let sent = Instant::now();
         let mut stream = ChatStream::default();
-        let result = tokio::time::timeout(TIMEOUT, self.read(turn, sent, &mut stream)).await;
-        let is_wrong = !turn.expected_text.starts_with(&stream.text);
+        let result = tokio::time::timeout(TIMEOUT, self.read(chat, sent, &mut stream)).await;
+        let is_wrong = !chat.expected_text.starts_with(&stream.text);
         let result = result.unwrap_or_else(|_| Err(anyhow!("timeout after {} s", TIMEOUT.as_secs())));
-        Outcome { id: turn.id.clone(), sent, is_wrong, result: result.map_err(|error| format!("{error:#}")) }
+        Outcome { id: chat.id.clone(), sent, is_wrong, result: result.map_err(|error| format!("{error:#}")) }
     }
 
-    async fn read(&self, turn: &Turn, sent: Instant, stream: &mut ChatStream) -> anyhow::Result<Response> {
-        let request =
-            Request::post(&self.url).header(CONTENT_TYPE, "application/json").header("x-request-id", &turn.id);
-        let (head, mut body) = self.http.request(request.body(Full::new(turn.body.clone()))?).await?.into_parts();
+    async fn read(&self, chat: &Chat, sent: Instant, stream: &mut ChatStream) -> anyhow::Result<Response> {
+        let request = Request::post(&self.url)
+            .header(CONTENT_TYPE, "application/json")
+            .header("x-request-id", &chat.id)
+            .header("x-seam-workload", chat.class);
+        let (head, mut body) = self.http.request(request.body(Full::new(chat.body.clone()))?).await?.into_parts();
         if !head.status.is_success() {
             bail!("status {}: {:.200}", head.status, String::from_utf8_lossy(&body.collect().await?.to_bytes()));
         }
@@ -80,12 +82,12 @@ impl ChatClient {
         }
         let total = sent.elapsed();
         ensure!(stream.is_done, "the stream ended without [DONE]");
-        ensure!(stream.text == turn.expected_text, "the response has the wrong text");
+        ensure!(stream.text == chat.expected_text, "the response has the wrong text");
         Ok(Response {
             engine: stream.engine.clone(),
             first_token: first_token.unwrap_or(total),
             total,
-            tokens: turn.output_tokens,
+            tokens: chat.output_tokens,
         })
     }
 }
