@@ -107,7 +107,7 @@ impl Landing for Anything {
 }
 
 struct End {
-    backend: Box<dyn Backend>,
+    backend: Arc<dyn Backend>,
     fabric: Option<Arc<dyn Fabric>>,
     runtime: Runtime,
 }
@@ -121,11 +121,11 @@ impl End {
         let (any, landing) = ("127.0.0.1:0".parse().unwrap(), Arc::new(Anything(bytes)));
         let fabric = kind.fabric(&node, name == RECEIVES, &arena);
         let within = runtime.enter();
-        let backend: Box<dyn Backend> = match &fabric {
-            None => Box::new(QuicRail::start(any, &identity, arena, landing).unwrap()),
+        let backend: Arc<dyn Backend> = match &fabric {
+            None => Arc::new(QuicRail::start(any, &identity, arena, landing).unwrap()),
             Some(fabric) => {
                 let (options, fabric) = (EndpointOptions::default(), Arc::clone(fabric));
-                Box::new(FabricRail::start(any, &identity, options, fabric, arena, landing).unwrap())
+                Arc::new(FabricRail::start(any, &identity, options, fabric, arena, landing).unwrap())
             }
         };
         drop(within);
@@ -226,15 +226,20 @@ impl Sender {
         Some(gb_per_s(bytes * at_once * each, begun.elapsed()))
     }
 
-    /// Measures a write into a lease, from its offer to its verification, in GB/s.
+    /// Measures a write into a lease, from its offer to its verification, in GB/s. As in an agent, the caller is a task
+    /// on the rail's runtime.
     pub(crate) fn write(&self, bytes: u64) -> f64 {
         let lease = LeaseId { node: self.peer.node.clone(), generation: 1, number: 1 };
         let blocks = vec![Extent { offset: 0, bytes }].into();
-        let write =
-            self.end.backend.write(&self.peer, Write { lease, blocks, checksum: Checksum::default(), deadline: LIMIT });
-        let begun = Instant::now();
-        self.end.runtime.block_on(write).unwrap();
-        gb_per_s(bytes, begun.elapsed())
+        let write = Write { lease, blocks, checksum: Checksum::default(), deadline: LIMIT };
+        let backend = Arc::clone(&self.end.backend);
+        let peer = self.peer.clone();
+        let task = self.end.runtime.spawn(async move {
+            let begun = Instant::now();
+            backend.write(&peer, write).await.unwrap();
+            gb_per_s(bytes, begun.elapsed())
+        });
+        self.end.runtime.block_on(task).unwrap()
     }
 
     pub(crate) fn probe_us(&self) -> f64 {

@@ -11,6 +11,7 @@ mod plain;
 mod tcp;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use seam_types::stats::quantile;
 
@@ -23,6 +24,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const MIB: u64 = 1024 * 1024;
 const SIZES: [u64; 4] = [MIB / 16, MIB, 16 * MIB, 64 * MIB];
 const ROUNDS: usize = 5;
+/// After this long, the threads of both ends are asleep.
+const PAUSE: Duration = Duration::from_millis(200);
 const PROBES: usize = 400;
 
 /// Results by name and size, in GB/s.
@@ -41,6 +44,12 @@ impl Table {
 
 fn median(values: &[f64]) -> f64 {
     quantile(&mut values.to_vec(), 0.5).unwrap()
+}
+
+/// The median of several measurements in a row, after one that warms up. The bare libraries are timed like this too.
+fn warm(mut measure: impl FnMut() -> f64) -> f64 {
+    measure();
+    median(&Vec::from_iter((0..plain::TIMES).map(|_| measure())))
 }
 
 /// The baseline that a backend is compared with.
@@ -82,11 +91,13 @@ fn main() {
                         round_of.add(&format!("{name} {what}"), *bytes, put);
                     }
                 }
-                round_of.add(&format!("{name} write"), *bytes, sender.write(*bytes));
+                round_of.add(&format!("{name} write"), *bytes, warm(|| sender.write(*bytes)));
+                std::thread::sleep(PAUSE);
+                round_of.add(&format!("{name} write after a pause"), *bytes, sender.write(*bytes));
             }
             if let Some(tcp) = senders.iter().find_map(|sender| sender.tcp.as_ref()) {
-                round_of.add(tcp::BARE, *bytes, tcp.write(*bytes, false));
-                round_of.add(tcp::HASHED, *bytes, tcp.write(*bytes, true));
+                round_of.add(tcp::BARE, *bytes, warm(|| tcp.write(*bytes, false)));
+                round_of.add(tcp::HASHED, *bytes, warm(|| tcp.write(*bytes, true)));
             }
             for (name, gb_per_s) in plain::round(*bytes) {
                 round_of.add(name, *bytes, gb_per_s);

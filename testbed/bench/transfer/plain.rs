@@ -14,8 +14,8 @@ pub(crate) const UCX: &str = "ucx_perftest put";
 pub(crate) const UCX_AT_ONCE: &str = "ucx_perftest put, 8 at once";
 /// Puts in flight in the concurrent measurements.
 pub(crate) const AT_ONCE: u64 = 8;
-/// Writes per size and round for a bare library.
-const TIMES: &str = "5";
+/// The writes of one size in a round, after a first one that warms up.
+pub(crate) const TIMES: usize = 5;
 
 /// The one-minute load average.
 pub(crate) fn load() -> f64 {
@@ -63,7 +63,7 @@ pub(crate) fn libraries(sizes: &[u64]) -> Vec<(&'static str, u64, f64)> {
         let sizes = sizes.iter().map(u64::to_string);
         // The plugins of Debian's libibverbs crash the process on exit.
         let run =
-            Command::new("python3").arg(script).arg(site).arg(TIMES).args(sizes).env("UCX_MODULES", "^ib").output();
+            Command::new("python3").arg(script).arg(site).arg(TIMES.to_string()).args(sizes).env("UCX_MODULES", "^ib").output();
         let run = run.unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         for line in String::from_utf8_lossy(&run.stdout).lines() {
