@@ -1,7 +1,7 @@
 //! A host's registered KV memory: a file that the engine and the agent both map.
 //!
-//! Other processes may read and write it at any time, so no reference into the map ever exists: bytes are copied in and
-//! out by bounds-checked calls. The ledger decides who may access which extent and when.
+//! Other processes may read and write it at any time, so bytes are copied in and out, or hashed, by bounds-checked
+//! calls, and no reference into the map leaves this module. The ledger decides who may access which extent and when.
 
 mod run;
 
@@ -17,9 +17,6 @@ use memmap2::{MmapOptions, MmapRaw};
 pub use run::{BadExtents, Run};
 use seam_checksum::Hasher;
 use serde::{Deserialize, Serialize};
-
-/// Bytes copied at a time where a buffer is needed.
-const CHUNK: usize = 64 * 1024;
 
 /// An error opening an arena.
 #[derive(Debug, thiserror::Error)]
@@ -179,7 +176,7 @@ impl Arena {
     pub fn read_into(&self, offset: u64, buffer: &mut [u8]) -> Result<(), OutOfArena> {
         let start = self.range(offset, buffer.len())?;
         // SAFETY: `range` has checked that `buffer.len()` bytes from `start` are within the map, which lives as long as
-        // `self`. `buffer` is an exclusive reference to other memory: no reference into the map exists anywhere.
+        // `self`. `buffer` is an exclusive reference to other memory, because no caller gets one into the map.
         // Another process may write at the same time; the copy is then a mix of old and new bytes, which callers detect
         // by hash where it matters.
         unsafe { std::ptr::copy_nonoverlapping(self.map.as_ptr().add(start), buffer.as_mut_ptr(), buffer.len()) };
@@ -211,15 +208,16 @@ impl Arena {
     /// Feeds the next `bytes` bytes of `run` to `hasher`, read from memory now.
     pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut Hasher) -> Result<(), OutOfArena> {
         let mut left = bytes;
-        loop {
-            // Hash whole chunks regardless of extent boundaries: a hash is fast only on many blocks at once.
-            let chunk = self.gather(run, usize::try_from(left).map_or(CHUNK, |left| left.min(CHUNK)))?;
-            if chunk.is_empty() {
-                return Ok(());
-            }
-            hasher.update(&chunk);
-            left -= chunk.len() as u64;
+        while let Some(piece) = run.next(left) {
+            let length = usize::try_from(piece.bytes).unwrap_or(usize::MAX);
+            let start = self.range(piece.offset, length)?;
+            // SAFETY: `range` has checked that the bytes are within the map, which lives as long as `self`. Their owner
+            // must not change them during a transfer. If it does, only the hash is wrong, because no branch or address
+            // in a hasher depends on the bytes. Copying them out first would halve the speed.
+            hasher.update(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(start), length) });
+            left -= piece.bytes;
         }
+        Ok(())
     }
 
     /// Copies out up to `max_bytes` of the next bytes of `run`.

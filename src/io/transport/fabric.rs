@@ -159,6 +159,20 @@ pub trait Link: Send + Sync {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Put>;
 
+    /// Puts one segment of the write with this `number`, and announces nothing. A write's segments should end in order.
+    fn put_segment<'a>(
+        &'a self,
+        pieces: Vec<Piece>,
+        _number: u64,
+        deadline: Duration,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Put> {
+        self.put(pieces, None, deadline, cancel)
+    }
+
+    /// A hint that a put is about to follow, so that the library's thread can be awake by then.
+    fn expect_put(&self) {}
+
     /// Puts `payload_bytes` into the peer's probe memory and waits for completion.
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>>;
 
@@ -180,6 +194,9 @@ pub trait Link: Send + Sync {
 
 /// The receiving end of one peer's link.
 pub trait Entry: Send + Sync {
+    /// A hint that the peer is about to put, so that the library's thread can be awake by then.
+    fn expect_put(&self) {}
+
     /// Resolves once the peer has announced `number`, and everything that it put before that is in the arena.
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()>;
 

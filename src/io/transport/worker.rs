@@ -203,6 +203,7 @@ enum Command<E: Engine> {
     Register(E::ConnectionInfo, NodeName, oneshot::Sender<Result<E::Peer, FabricError>>),
     Forget(E::Peer),
     Put(E::Peer, Job, Caller),
+    StayAwake,
     Close(oneshot::Sender<()>),
 }
 
@@ -316,6 +317,12 @@ impl<E: Engine> Worker<E> {
         Ok(Remote(Arc::new(Registration { peer, linked_at: Instant::now(), over, sender: Arc::clone(&self.sender) })))
     }
 
+    /// Makes the thread poll without sleeping for a moment.
+    fn stay_awake(&self) {
+        // A thread whose queue is full is awake anyway.
+        let _ = self.sender.send_command(Command::StayAwake);
+    }
+
     async fn put(&self, remote: &Remote<E>, job: Job, cancel: CancellationToken) -> Put {
         let (done, put) = oneshot::channel();
         let caller =
@@ -333,6 +340,7 @@ impl<E: Engine> Worker<E> {
             remote: (Segment::Dram, scratch),
             area: Area::Scratch,
             announcement: None,
+            segment_of: None,
             deadline,
         };
         // Dropping this future cancels the put; chunks in flight then drain.

@@ -117,7 +117,8 @@ impl End {
         let node: NodeName = name.parse().unwrap();
         let identity = NodeIdentity::dev("bench", &node, dir).unwrap();
         let arena = Arc::new(Arena::anonymous(bytes).unwrap());
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        // An agent that moves KV caches has at least this many workers.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (any, landing) = ("127.0.0.1:0".parse().unwrap(), Arc::new(Anything(bytes)));
         let fabric = kind.fabric(&node, name == RECEIVES, &arena);
         let within = runtime.enter();

@@ -62,8 +62,13 @@ pub(crate) fn libraries(sizes: &[u64]) -> Vec<(&'static str, u64, f64)> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/bench/bare/nixl.py");
         let sizes = sizes.iter().map(u64::to_string);
         // The plugins of Debian's libibverbs crash the process on exit.
-        let run =
-            Command::new("python3").arg(script).arg(site).arg(TIMES.to_string()).args(sizes).env("UCX_MODULES", "^ib").output();
+        let run = Command::new("python3")
+            .arg(script)
+            .arg(site)
+            .arg(TIMES.to_string())
+            .args(sizes)
+            .env("UCX_MODULES", "^ib")
+            .output();
         let run = run.unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
         for line in String::from_utf8_lossy(&run.stdout).lines() {

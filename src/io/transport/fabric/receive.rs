@@ -162,6 +162,7 @@ impl<'a> Offer<'a> {
         let counters = &self.shared.counters;
         let session = self.shared.sessions().get(&self.session).filter(|session| session.peer == *peer).cloned();
         let Some(session) = session else { return respond(peer, out, &Reply::NoSession).await };
+        session.entry.expect_put();
         let extents = match self.shared.landing.open(&self.lease, peer, self.bytes).await {
             Ok(extents) => extents,
             Err(reason) => {
@@ -250,10 +251,11 @@ impl<'a> Offer<'a> {
                 Err(_) => return Ended::Unknown,
             };
             // Also wait for the library's notice that the bytes have arrived. `Done` travels separately over QUIC, so
-            // it can get here first.
-            match timeout(STOP_TIMEOUT, session.entry.arrived(number)).await {
-                Ok(()) => Ended::Arrived(done),
-                Err(_) => Ended::Unknown,
+            // it can get here first. Hash meanwhile; if that fails, it fails again when the hashes are compared.
+            let arrived = timeout(STOP_TIMEOUT, session.entry.arrived(number));
+            match tokio::join!(arrived, verifier.advance(u64::MAX)) {
+                (Ok(()), _) => Ended::Arrived(done),
+                (Err(_), _) => Ended::Unknown,
             }
         };
         tokio::select! {

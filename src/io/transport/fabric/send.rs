@@ -169,6 +169,7 @@ impl Job {
         let deadline_ms = if self.is_upfront { millis(self.deadline.limit) } else { u64::MAX };
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;
+            outbound.link.expect_put();
             let session = outbound.session;
             let offer = async |connection: Connection| {
                 let terms = Terms { session, lease: lease.clone(), bytes: self.bytes, deadline_ms };

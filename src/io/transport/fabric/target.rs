@@ -15,7 +15,7 @@ use crate::transport::stream::{Outgoing, send_message};
 
 /// The size of a segment. Each segment costs a report, and the peer verifies the last one after the transfer.
 const SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
-/// The maximum number of a write's segments in flight.
+/// The maximum number of a write's segments that its link has at a time.
 const WINDOW: usize = 8;
 
 /// Where the bytes of an accepted offer go.
@@ -68,7 +68,7 @@ impl Target<'_> {
         loop {
             while all.result.is_ok() && batch.left() > 0 && in_flight.len() < WINDOW {
                 let pieces = pieces(&mut batch, &mut self.remote, SEGMENT_BYTES);
-                let put = link.put(pieces, None, self.deadline.left(), cancel);
+                let put = link.put_segment(pieces, self.number, self.deadline.left(), cancel);
                 let end = self.bytes - self.remote.left();
                 in_flight.push_back(async move {
                     let put = put.await;

@@ -17,8 +17,10 @@ const REHASH_DELAY: Duration = Duration::from_millis(1);
 pub(super) async fn hash(arena: &Arena, run: &mut Run, keep: u64, hasher: &mut Hasher) -> Result<(), OutOfArena> {
     while run.left() > keep {
         arena.hash_run(run, (run.left() - keep).min(HASH_CHUNK_BYTES), hasher)?;
-        // Hashing is CPU-bound, so let other tasks run.
-        tokio::task::yield_now().await;
+        if run.left() > keep {
+            // Hashing is CPU-bound, so let other tasks run.
+            tokio::task::yield_now().await;
+        }
     }
     Ok(())
 }

@@ -20,10 +20,16 @@ use crate::transport::waker::Waker;
 
 /// The maximum number of puts in flight; further ones are refused.
 const MAX_TRANSFERS: usize = 4_096;
+/// The segments of one write that a library gets at a time. It shares its bandwidth among them, so with more, all would
+/// end together, and the peer could not verify one while the next ones move.
+const SEGMENTS_AT_ONCE: usize = 3;
 /// The maximum number of abandoned chunks that are tracked until they end. Beyond this limit, the oldest are dropped.
 const MAX_ABANDONED: usize = 4_096;
 /// Idle polls in a row before the thread starts sleeping between polls.
 const BUSY_POLLS: u32 = 64;
+/// How long the thread polls without sleeping once a write has been offered. That covers a small write, of which waking
+/// threads would be most of the time. Probes never keep the thread awake.
+const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
 /// If the thread stalls for longer than this (SIGSTOP, a suspended machine), all its links end. Neither the puts in
@@ -58,6 +64,7 @@ pub(super) struct EventLoop<E: Engine> {
     /// Keep polling the library until this time even when idle, because it may not have sent its last announcements
     /// yet.
     linger_until: Option<Instant>,
+    awake_until: Instant,
     engine: E,
     known: HashMap<E::Peer, PeerState>,
     memory: Rc<Memory>,
@@ -103,7 +110,18 @@ impl<E: Engine> EventLoop<E> {
         let known = HashMap::new();
         let timeouts = AbortTimeouts::default();
         let stall_detector = StallDetector { last: Instant::now(), stall: None, latest: None };
-        Self { transfers, abandoned, linger_until: None, engine, known, memory, members, timeouts, stall_detector }
+        Self {
+            transfers,
+            abandoned,
+            linger_until: None,
+            awake_until: Instant::now(),
+            engine,
+            known,
+            memory,
+            members,
+            timeouts,
+            stall_detector,
+        }
     }
 
     pub(super) fn run(mut self, commands: &Receiver<Command<E>>, waker: &Waker) {
@@ -125,6 +143,10 @@ impl<E: Engine> EventLoop<E> {
                 || !self.abandoned.is_empty()
                 || self.engine.is_busy();
             if moved || !self.transfers.is_empty() && idle_polls < BUSY_POLLS {
+                continue;
+            }
+            if Instant::now() < self.awake_until {
+                std::thread::yield_now();
                 continue;
             }
             let limit = match (self.transfers.is_empty(), waits) {
@@ -185,6 +207,7 @@ impl<E: Engine> EventLoop<E> {
                     self.transfers.push(Transfer::new(peer, job, &self.memory, caller, self.timeouts.drain));
                 }
             }
+            Command::StayAwake => self.awake_until = Instant::now() + AWAKE_FOR,
             Command::Close(_) => {}
         }
     }
@@ -253,9 +276,14 @@ impl<E: Engine> EventLoop<E> {
         if ended {
             unstick::<E>(known, abandoned);
         }
+        let mut unfinished_segments = Vec::new();
         self.transfers.retain_mut(|transfer| {
             stall_detector.beat(Instant::now());
             if stall_detector.stall.is_some() {
+                return true;
+            }
+            let ahead = unfinished_segments.iter().filter(|write| Some(**write) == transfer.segment_of).count();
+            if ahead >= SEGMENTS_AT_ONCE && !transfer.must_stop() {
                 return true;
             }
             let mut step = transfer.step(engine);
@@ -263,6 +291,9 @@ impl<E: Engine> EventLoop<E> {
             while matches!(step, Step::Moved) && transfer.is_all_posted() {
                 moved = true;
                 step = transfer.step(engine);
+            }
+            if !matches!(step, Step::Ended { .. }) {
+                unfinished_segments.extend(transfer.segment_of);
             }
             match step {
                 Step::Idle => true,

@@ -79,6 +79,18 @@ impl<E: Engine> WorkerLink<E> {
         })?;
         Ok(Arc::new(Self { worker, remote, target, skew }))
     }
+
+    fn job(&self, pieces: Vec<Piece>, deadline: Duration) -> Job {
+        let remote = (self.target.segment, self.target.arena);
+        Job { pieces, remote, area: Area::Arena, announcement: None, segment_of: None, deadline }
+    }
+
+    async fn run(&self, job: Job, cancel: &CancellationToken) -> Put {
+        if let Some(refused) = Put::outside(&job.pieces, self.target.arena_bytes) {
+            return refused;
+        }
+        self.worker.put(&self.remote, job, cancel.clone()).await
+    }
 }
 
 impl<E: Engine> Link for WorkerLink<E> {
@@ -89,20 +101,23 @@ impl<E: Engine> Link for WorkerLink<E> {
         deadline: Duration,
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Put> {
-        Box::pin(async move {
-            if let Some(refused) = Put::outside(&pieces, self.target.arena_bytes) {
-                return refused;
-            }
-            let announcement = number.map(|number| Announcement { token: self.target.token, number });
-            let job = Job {
-                pieces,
-                remote: (self.target.segment, self.target.arena),
-                area: Area::Arena,
-                announcement,
-                deadline,
-            };
-            self.worker.put(&self.remote, job, cancel.clone()).await
-        })
+        let announcement = number.map(|number| Announcement { token: self.target.token, number });
+        Box::pin(self.run(Job { announcement, ..self.job(pieces, deadline) }, cancel))
+    }
+
+    fn put_segment<'a>(
+        &'a self,
+        pieces: Vec<Piece>,
+        number: u64,
+        deadline: Duration,
+        cancel: &'a CancellationToken,
+    ) -> BoxFuture<'a, Put> {
+        let segment_of = Some(Announcement { token: self.target.token, number });
+        Box::pin(self.run(Job { segment_of, ..self.job(pieces, deadline) }, cancel))
+    }
+
+    fn expect_put(&self) {
+        self.worker.stay_awake();
     }
 
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>> {
@@ -144,6 +159,10 @@ impl<E: Engine> Drop for WorkerEntry<E> {
 }
 
 impl<E: Engine> Entry for WorkerEntry<E> {
+    fn expect_put(&self) {
+        self.worker.stay_awake();
+    }
+
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()> {
         Box::pin(self.arrivals.arrived(number, || self.worker.sender.waker.wake()))
     }

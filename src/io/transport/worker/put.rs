@@ -47,6 +47,8 @@ pub(crate) struct Job {
     pub(crate) area: Area,
     /// The announcement to send once this put and all earlier ones are in the peer's memory.
     pub(crate) announcement: Option<Announcement>,
+    /// If the put is a segment, the write that it belongs to: the peer's token, and the number that the peer gave it.
+    pub(crate) segment_of: Option<Announcement>,
     /// The time allowed.
     pub(crate) deadline: Duration,
 }
@@ -86,6 +88,7 @@ enum Stage {
 /// A put in flight.
 pub(super) struct Transfer<E: Engine> {
     pub(super) peer: E::Peer,
+    pub(super) segment_of: Option<Announcement>,
     ends: Ends,
     chunks: VecDeque<Vec<Span>>,
     posted: bool,
@@ -124,6 +127,7 @@ impl<E: Engine> Transfer<E> {
         let (to, remote) = job.remote;
         Self {
             peer,
+            segment_of: job.segment_of,
             ends: Ends { area: job.area, from: local.segment, to },
             chunks: chunks(&job.pieces, local.address as u64, remote),
             posted: false,
@@ -178,6 +182,11 @@ impl<E: Engine> Transfer<E> {
             _ if moved => Step::Moved,
             _ => Step::Idle,
         }
+    }
+
+    /// Whether the put has been cancelled, or has run out of time.
+    pub(super) fn must_stop(&self) -> bool {
+        self.caller.cancel.is_cancelled() || Instant::now() >= self.deadline
     }
 
     pub(super) fn is_all_posted(&self) -> bool {

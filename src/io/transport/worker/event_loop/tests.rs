@@ -118,12 +118,21 @@ impl Bench {
     }
 
     fn put_on_link(&mut self, peer: u32, linked_at: Instant) -> Submitted {
+        self.submit(peer, linked_at, None)
+    }
+
+    fn put_segment(&mut self, peer: u32, number: u64) -> Submitted {
+        let write = Announcement { number, ..Announcement::from_bytes(&[0; Announcement::BYTES]).unwrap() };
+        self.submit(peer, Instant::now(), Some(write))
+    }
+
+    fn submit(&mut self, peer: u32, linked_at: Instant, segment_of: Option<Announcement>) -> Submitted {
         let (done, put) = oneshot::channel();
         let cancel = CancellationToken::new();
         let over = Arc::default();
         let pieces = vec![Piece { local: 0, remote: 0, bytes: 64 }];
         let remote = (Segment::Dram, 0);
-        let job = Job { pieces, remote, area: Area::Arena, announcement: None, deadline: AMPLE };
+        let job = Job { pieces, remote, area: Area::Arena, announcement: None, segment_of, deadline: AMPLE };
         let caller = Caller { cancel: cancel.clone(), over: Arc::clone(&over), linked_at, done: Some(done) };
         self.event_loop.execute(Command::Put(peer, job, caller));
         Submitted { cancel, over, put }
@@ -268,4 +277,36 @@ fn a_short_stall_fails_nothing() {
     bench.ends.borrow_mut().insert(1, Some(true));
     assert_eq!(bench.end(&mut submitted.put).result, Ok(()));
     assert!(bench.aborted.borrow().is_empty());
+}
+
+#[test]
+fn a_segment_waits_for_the_earlier_ones_of_its_own_write_only() {
+    let mut bench = Bench::new();
+    let _earlier = Vec::from_iter((0..SEGMENTS_AT_ONCE).map(|_| bench.put_segment(1, 7)));
+    // The mock completes requests by peer, so these would end at once if they were posted.
+    bench.ends.borrow_mut().insert(2, Some(true));
+    let mut held = bench.put_segment(2, 7);
+    let mut cancelled = bench.put_segment(2, 7);
+    let mut of_other_write = bench.put_segment(2, 8);
+    let mut whole = bench.put(2);
+    cancelled.cancel.cancel();
+    let put = bench.end(&mut cancelled.put);
+    assert_eq!((put.result, put.over), (Err(FabricError::Cancelled), true));
+    assert_eq!(bench.end(&mut of_other_write.put).result, Ok(()));
+    assert_eq!(bench.end(&mut whole.put).result, Ok(()));
+    assert!(held.put.try_recv().is_err());
+    bench.ends.borrow_mut().insert(1, Some(true));
+    assert_eq!(bench.end(&mut held.put).result, Ok(()));
+}
+
+#[test]
+fn only_an_offered_write_keeps_the_thread_awake() {
+    let mut bench = Bench::new();
+    bench.ends.borrow_mut().insert(1, Some(true));
+    let begun = Instant::now();
+    let mut probe = bench.put(1);
+    bench.end(&mut probe.put);
+    assert!(bench.event_loop.awake_until <= begun);
+    bench.event_loop.execute(Command::StayAwake);
+    assert!((begun + AWAKE_FOR..=Instant::now() + AWAKE_FOR).contains(&bench.event_loop.awake_until));
 }
