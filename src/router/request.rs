@@ -13,25 +13,26 @@ mod profile;
 mod prompt;
 mod rejection;
 mod resume_plan;
+mod rope;
 mod route;
 mod salt;
 mod slice;
-mod unescape;
+mod strings;
 
 use std::borrow::Cow;
 use std::fmt;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use seam_engines::reserved::without_reserved_members;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::BYTES_PER_TOKEN;
+use super::cache::blocks;
 use super::cache::prefix::salted;
-use super::cache::{blocks, tokens_of};
 pub(crate) use class::logged as logged_class;
 pub use class::{Class, Targets};
 pub(crate) use class::{is_strict, late_after_ms};
@@ -235,17 +236,21 @@ impl Request {
             ..RequestProfile::empty(route)
         };
         demand.lora_path = non_null("lora_path").and_then(first_name);
-        let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
+        let outline_of_prompt = outline.with_all_numbers();
+        let mut text = Prompt::with_capacity(outline.as_bytes().len());
+        // The end of the prompt, which is too short for a block.
+        let mut rest = Bytes::new();
         // Estimate the prompt's size and hash its blocks only if the request generates output. An auxiliary request
         // needs no free KV cache, and gains nothing from being routed to a cached prefix.
         if !route.is_auxiliary() {
             let template = route.template_fields().iter().filter_map(|name| Some((*name, non_null(name)?)));
-            let outline = outline.with_all_numbers();
-            template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json, &outline));
+            template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json, &outline_of_prompt));
             let caches = CACHE_FIELDS.map(|name| non_null(name).map_or(Cow::Borrowed(""), string));
             // The empty value is the cache salt, which `parse_for` applies afterwards.
             let model = [demand.model.as_deref().unwrap_or(""), ""].into_iter();
-            demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), text.text());
+            let mut reader = text.text().reader();
+            demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), &mut reader);
+            rest = reader.copy_to_bytes(reader.remaining());
             demand.block_tokens = (text.text().len() as u64).div_ceil(BYTES_PER_TOKEN);
             demand.tokens = text.tokens();
             demand.is_text = text.is_text() && unsplittable.is_none();
@@ -261,7 +266,6 @@ impl Request {
             INCIDENTAL_FIELDS.contains(&name)
                 || !route.is_auxiliary() && (name == prompt_field || route.template_fields().contains(&name))
         };
-        let rest = text.text().get((tokens_of(demand.blocks.len()) * BYTES_PER_TOKEN) as usize..);
         let others = fields.iter().filter(|field| !is_hashed(&field.name));
         let others = others.map(|field| hash_of((&field.name, &field.value))).fold(0, u64::wrapping_add);
         demand.fingerprint = hash_of((route.path(), demand.blocks.last(), rest, others));

@@ -7,6 +7,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
 
+use bytes::Buf;
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize, Serializer};
 use twox_hash::XxHash64;
@@ -56,17 +57,21 @@ pub(crate) fn samples(blocks: &Blocks) -> impl DoubleEndedIterator<Item = (u64, 
 
 /// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model. Each
 /// hash is the XXH64 of its block, seeded with the hash before it.
-pub(crate) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
+pub(crate) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, mut prompt: impl Buf) -> Blocks {
     let hash = XxHash64::oneshot;
     let mut last = context.into_iter().fold(0, |seed, text| hash(seed, text.as_bytes()));
-    let mut rest = prompt;
-    let chain = (0..MAX_BLOCKS).map_while(|at| {
-        let (block, after) = rest.split_at_checked(block_bytes(at))?;
-        rest = after;
-        last = hash(last, block);
-        Some(last)
-    });
-    chain.collect()
+    let mut hashes = Vec::new();
+    while hashes.len() < MAX_BLOCKS && block_bytes(hashes.len()) <= prompt.remaining() {
+        let bytes = block_bytes(hashes.len());
+        if let Some(block) = prompt.chunk().get(..bytes) {
+            last = hash(last, block);
+            prompt.advance(bytes);
+        } else {
+            last = hash(last, &prompt.copy_to_bytes(bytes));
+        }
+        hashes.push(last);
+    }
+    hashes.into()
 }
 
 /// The block hashes of a prompt that has a cache salt.
@@ -348,7 +353,7 @@ mod tests {
 
     fn prompt(parts: &[u8]) -> Blocks {
         let text: Vec<u8> = parts.iter().flat_map(|&part| [part; BLOCK_BYTES]).collect();
-        blocks(["m", ""], &text)
+        blocks(["m", ""], &text[..])
     }
 
     #[test]
@@ -357,7 +362,7 @@ mod tests {
         cache.insert(&prompt(&[1, 2, 3]), 10_000);
         assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 4])), 2 * BLOCK_TOKENS);
         assert_eq!(cache.cached_tokens(&prompt(&[2, 3])), 0, "the same text at another position");
-        assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES])), 0, "another model");
+        assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES][..])), 0, "another model");
         assert_eq!(cache.emptied().cached_tokens(&prompt(&[1])), 0);
     }
 
@@ -381,7 +386,7 @@ mod tests {
     #[test]
     fn a_long_prompt_has_few_blocks_that_cover_nearly_all_of_it() {
         let text = vec![b'a'; 32 << 20];
-        let long = blocks(["m"], &text);
+        let long = blocks(["m"], &text[..]);
         assert!(long.len() <= MAX_BLOCKS);
         let mut cache = PrefixIndex::default();
         cache.insert(&long, u64::MAX);
@@ -401,7 +406,7 @@ mod tests {
     #[test]
     fn one_lookup_agrees_with_the_full_search() {
         let text = vec![b'a'; 100_000];
-        let whole = blocks(["m"], &text);
+        let whole = blocks(["m"], &text[..]);
         for cached_bytes in [0, 256, 16_384, 16_896, 49_152, 60_000, 100_000] {
             let mut cache = PrefixIndex::default();
             cache.insert(&blocks(["m"], &text[..cached_bytes]), u64::MAX);
@@ -415,7 +420,7 @@ mod tests {
     /// The values come from the reference implementation of XXH64.
     #[test]
     fn block_hashes_are_those_of_their_version() {
-        let hashes = blocks(["m", "salt"], &[b'a'; 600]);
+        let hashes = blocks(["m", "salt"], &[b'a'; 600][..]);
         assert_eq!((PREFIX_HASH_VERSION, &*hashes), (1, &[0x2b4d_b028_eed5_3b46, 0x44b3_8f66_006a_a6cb][..]));
     }
 
@@ -476,7 +481,7 @@ mod tests {
         let capacity = 4_096 * BLOCK_TOKENS;
         (0..4_096).for_each(|block| cache.insert(&[block].into(), capacity));
         cache.allow_undo_of(capacity);
-        cache.insert(&blocks(["m"], &vec![b'a'; 1 << 20]), capacity);
+        cache.insert(&blocks(["m"], &vec![b'a'; 1 << 20][..]), capacity);
         assert!(cache.evicted.uses.len() > 4_000);
         cache.allow_undo_of(BLOCK_TOKENS);
         (0..4_096).for_each(|block| cache.insert(&[block].into(), capacity));

@@ -1,5 +1,5 @@
 //! Speeds up JSON parsing of bodies. A prompt is a few long strings, and a prefill response has long lists of token
-//! ids. Both are validated here with SIMD, and cut out of the text that the parser sees.
+//! ids. Both are read here once, with SIMD, and cut out of the text that the parser sees.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -8,14 +8,14 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use wide::u8x16;
 
+use super::strings::{Content, scan};
+
 /// A shorter text is parsed directly, because two passes would cost more.
 const MIN_TEXT_BYTES: usize = 1_024;
 /// Shorter strings are not cut. All values that the gateway interprets are shorter.
 const LONG: usize = 64;
 /// The bytes in a SIMD vector.
 const LANES: usize = 16;
-/// Bytes of a string that are checked at a time.
-const STRETCH: usize = 4 * LANES;
 /// Bytes of a list of numbers that are checked at a time.
 const CHUNK: usize = 2 * LANES;
 
@@ -27,23 +27,37 @@ pub struct Outline<'a> {
     short: Cow<'a, str>,
     /// The position of each cut in the short text, and the total bytes removed up to and including it.
     cuts: Vec<(usize, usize)>,
+    /// For each cut, where its content is.
+    contents: Vec<Content>,
+    /// The content of the long strings that have escapes.
+    decoded: Vec<u8>,
 }
+
+/// A string has half a surrogate pair.
+pub(crate) struct Undecodable;
 
 impl<'a> Outline<'a> {
     pub fn of(whole: &'a str) -> Self {
-        let mut short = String::new();
-        let mut cuts = Vec::new();
-        let mut kept = 0;
-        if whole.len() >= MIN_TEXT_BYTES {
-            short.reserve(MIN_TEXT_BYTES / 2);
-            for cut in bulk(whole.as_bytes()) {
-                short.push_str(whole.get(kept..cut.start).unwrap_or_default());
-                cuts.push((short.len(), cut.end - short.len()));
-                kept = cut.end;
-            }
+        let mut outline = Self::uncut(whole);
+        if whole.len() < MIN_TEXT_BYTES {
+            return outline;
         }
-        let rest = whole.get(kept..).unwrap_or_default();
-        Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
+        let mut short = String::with_capacity(MIN_TEXT_BYTES / 2);
+        let mut kept = 0;
+        for (cut, content) in bulk(whole.as_bytes(), &mut outline.decoded) {
+            short.push_str(whole.get(kept..cut.start).unwrap_or_default());
+            outline.cuts.push((short.len(), cut.end - short.len()));
+            outline.contents.push(content);
+            kept = cut.end;
+        }
+        if kept > 0 {
+            outline.short = (short + whole.get(kept..).unwrap_or_default()).into();
+        }
+        outline
+    }
+
+    fn uncut(whole: &'a str) -> Self {
+        Self { whole, short: whole.into(), cuts: Vec::new(), contents: Vec::new(), decoded: Vec::new() }
     }
 
     /// An outline that keeps all numbers: this outline if it has cut only strings, and otherwise the uncut text.
@@ -51,7 +65,7 @@ impl<'a> Outline<'a> {
         if self.cuts.iter().all(|(at, _)| self.short.as_bytes().get(*at) == Some(&b'"')) {
             return Cow::Borrowed(self);
         }
-        Cow::Owned(Self { whole: self.whole, short: self.whole.into(), cuts: Vec::new() })
+        Cow::Owned(Self::uncut(self.whole))
     }
 
     /// The text after the cuts.
@@ -82,11 +96,16 @@ impl<'a> Outline<'a> {
         self.short.get(moved(start)..moved(start + value.len()))
     }
 
-    /// The content, with its escapes, of a string that the outline has emptied; `None` for any other string.
-    pub(crate) fn cut_from(&self, string: &str) -> Option<&'a str> {
+    /// The decoded content of a string that the outline has emptied; `None` for any other string.
+    pub(crate) fn cut_from(&self, string: &str) -> Option<Result<&[u8], Undecodable>> {
         let at = string.is_empty().then(|| string.as_ptr().addr().wrapping_sub(self.short.as_ptr().addr()))?;
         let earlier = self.cuts.binary_search_by_key(&at, |(cut, _)| *cut).ok()?;
-        self.whole.get(at + self.removed_by(earlier)..at + self.removed_by(earlier + 1))
+        let cut = at + self.removed_by(earlier)..at + self.removed_by(earlier + 1);
+        match self.contents.get(earlier)? {
+            Content::Verbatim => self.whole.as_bytes().get(cut).map(Ok),
+            Content::Decoded(range) => self.decoded.get(range.clone()).map(Ok),
+            Content::Undecodable => Some(Err(Undecodable)),
+        }
     }
 
     /// The bytes that the first `count` cuts remove.
@@ -95,67 +114,27 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// The ranges that can be cut, in order, up to the first syntax error.
-fn bulk(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+/// The ranges that can be cut, in order, up to the first syntax error. Their strings are decoded into `decoded`.
+fn bulk(text: &[u8], decoded: &mut Vec<u8>) -> impl Iterator<Item = (Range<usize>, Content)> {
     let mut at = 0;
     std::iter::from_fn(move || {
         loop {
             at += text.get(at..)?.iter().position(|byte| matches!(byte, b'"' | b'['))? + 1;
             let start = at;
             if text.get(start - 1) == Some(&b'"') {
-                let end = string_end(text, start)?;
-                at = end + 1;
-                if end - start >= LONG && text.get(at..)?.trim_ascii_start().first() != Some(&b':') {
-                    return Some(start..end);
+                let earlier = decoded.len();
+                let (length, content) = scan(text.get(start..)?, decoded)?;
+                at += length + 1;
+                if length >= LONG && text.get(at..)?.trim_ascii_start().first() != Some(&b':') {
+                    return Some((start..start + length, content));
                 }
+                decoded.truncate(earlier);
             } else if let Some(numbers) = numbers(text, start) {
                 at = numbers.end;
-                return Some(numbers);
+                return Some((numbers, Content::Verbatim));
             }
         }
     })
-}
-
-/// The position of the closing quote of a string whose content starts at `at`; `None` if it is invalid.
-fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
-    loop {
-        let rest = text.get(at..)?;
-        at += match rest {
-            [b'"', ..] => return Some(at),
-            [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
-            [b'\\', b'u', rest @ ..] if rest.get(..4)?.iter().all(u8::is_ascii_hexdigit) => 6,
-            [] | [b'\\' | ..0x20, ..] => return None,
-            [_, ..] => content(rest),
-        };
-    }
-}
-
-/// The number of leading bytes of `text` that are certainly string content. The first byte must need no escape
-/// handling. The count never ends inside an escape sequence.
-#[inline(always)]
-fn content(text: &[u8]) -> usize {
-    let mut last = 0;
-    let mut rest = text;
-    while let Some(stretch) = rest.first_chunk::<{ STRETCH + 1 }>() {
-        let odd = [odd(stretch, 0), odd(stretch, LANES), odd(stretch, 2 * LANES), odd(stretch, 3 * LANES)];
-        if (odd[0] | odd[1] | odd[2] | odd[3]).to_bitmask() != 0 {
-            let bits = odd.iter().rev().fold(0, |bits, odd| (bits << LANES) | u64::from(odd.to_bitmask()));
-            last += bits.trailing_zeros() as usize;
-            break;
-        }
-        last += STRETCH;
-        rest = rest.split_at(STRETCH).1;
-    }
-    last + usize::from(text.get(last) != Some(&b'\\'))
-}
-
-/// Marks the bytes after `at` that need the scalar check: control characters, unescaped quotes and unusual escapes.
-#[inline(always)]
-fn odd(bytes: &[u8], at: usize) -> u8x16 {
-    let is_escaped = is(lanes(bytes, at), b'\\');
-    let bytes = lanes(bytes, at + 1);
-    let is_letter = is(bytes, b'n') | is(bytes, b't') | is(bytes, b'r');
-    at_most(bytes, 0x1f) | (is(bytes, b'"') ^ is_escaped ^ (is_escaped & is_letter))
 }
 
 /// The range to cut from an integer list whose first number begins at `start`. The range begins with a comma, and a

@@ -81,8 +81,10 @@ impl Request {
             None => (vec![prompt.clone()], self.demand.tokens),
             Some(list) => {
                 let longest = list.iter().try_fold(0, |longest: u64, item| {
+                    let outline = Outline::of(item.get());
+                    let outline = outline.with_all_numbers();
                     let mut text = Prompt::default();
-                    text.add(prompt_field, item.get(), &Outline::of(item.get()).with_all_numbers());
+                    text.add(prompt_field, item.get(), &outline);
                     (!is_prompt_list(item.get())).then(|| longest.max(text.tokens()))
                 });
                 (list.iter().map(|item| prompt.slice_ref(item.get().as_bytes())).collect(), longest?)

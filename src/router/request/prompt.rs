@@ -13,8 +13,8 @@ use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visito
 use serde_json::value::RawValue;
 use twox_hash::XxHash64;
 
-use super::outline::Outline;
-use super::unescape::unescape;
+use super::outline::{Outline, Undecodable};
+use super::rope::{Mark, Rope};
 use super::{Text, list, member, string};
 use crate::BYTES_PER_TOKEN;
 
@@ -38,8 +38,8 @@ const TEXT_TYPES: [&str; 7] = ["text", "input_text", "output_text", "refusal", "
 
 /// The text of a prompt, built from its fields in the order in which templates render them.
 #[derive(Default)]
-pub(crate) struct Prompt {
-    text: Vec<u8>,
+pub(super) struct Prompt<'a> {
+    text: Rope<'a>,
     /// The bytes of `text` that are placeholders for media or token ids. `opaque_tokens` is their token count.
     opaque_bytes: usize,
     opaque_tokens: u64,
@@ -49,12 +49,14 @@ pub(crate) struct Prompt {
     has_other_parts: bool,
 }
 
-impl Prompt {
+impl<'a> Prompt<'a> {
     pub(super) fn with_capacity(bytes: usize) -> Self {
-        Self { text: Vec::with_capacity(bytes), ..Self::default() }
+        let mut prompt = Self::default();
+        prompt.text.own.reserve(bytes);
+        prompt
     }
 
-    pub(super) fn text(&self) -> &[u8] {
+    pub(super) fn text(&self) -> &Rope<'a> {
         &self.text
     }
 
@@ -75,7 +77,7 @@ impl Prompt {
 
     /// Adds a top-level field. `json` must be a valid value within the text of `outline`, and the outline must have
     /// kept all numbers.
-    pub(super) fn add(&mut self, field: &str, json: &str, outline: &Outline<'_>) {
+    pub(super) fn add(&mut self, field: &str, json: &'a str, outline: &'a Outline<'a>) {
         let first = json.bytes().find(|byte| *byte != b'[' && !byte.is_ascii_whitespace());
         if first.is_some_and(|byte| byte.is_ascii_digit()) {
             return self.add_token_ids(json);
@@ -87,8 +89,8 @@ impl Prompt {
             "video_data" => self.add_media_list(json, VIDEO_TOKENS),
             _ => {
                 match field {
-                    "system" | "instructions" => self.text.extend_from_slice(b"\0system\0"),
-                    "input" if json.starts_with('"') => self.text.extend_from_slice(b"\0user\0"),
+                    "system" | "instructions" => self.text.own.extend_from_slice(b"\0system\0"),
+                    "input" if json.starts_with('"') => self.text.own.extend_from_slice(b"\0user\0"),
                     _ => {}
                 }
                 self.walk(Form::Content { depth: 0 }, json, outline);
@@ -96,25 +98,25 @@ impl Prompt {
         }
     }
 
-    fn walk(&mut self, form: Form, json: &str, outline: &Outline<'_>) {
+    fn walk(&mut self, form: Form, json: &'a str, outline: &'a Outline<'a>) {
         let mut parser = serde_json::Deserializer::from_str(outline.shortened(json).unwrap_or(json));
-        let before = (self.text.len(), self.opaque_bytes, self.opaque_tokens);
+        let before = (self.text.end(), self.opaque_bytes, self.opaque_tokens);
         // Decoding fails on half a surrogate pair or very deep nesting. Use the raw JSON then, and let the engine
         // decide whether it is valid.
         if (Walk { prompt: self, outline, form }).deserialize(&mut parser).is_err() {
             (_, self.opaque_bytes, self.opaque_tokens) = before;
             self.has_other_parts = true;
             self.text.truncate(before.0);
-            self.text.extend_from_slice(json.as_bytes());
+            self.text.push(json.as_bytes());
         }
     }
 
-    fn add_token_ids(&mut self, json: &str) {
+    fn add_token_ids(&mut self, json: &'a str) {
         let start = self.text.len();
         let json = json.as_bytes();
         match memchr::memchr2(b' ', b'\n', json) {
-            Some(_) => self.text.extend(json.iter().filter(|byte| !byte.is_ascii_whitespace())),
-            None => self.text.extend_from_slice(json),
+            Some(_) => self.text.own.extend(json.iter().filter(|byte| !byte.is_ascii_whitespace())),
+            None => self.text.push(json),
         }
         self.opaque_bytes += self.text.len() - start;
         self.opaque_tokens += memchr::memchr_iter(b',', json).count() as u64 + 1;
@@ -130,7 +132,7 @@ impl Prompt {
     /// Adds Anthropic's `source`, which is either media or the text of a document.
     fn add_source(&mut self, json: &str) {
         match member(json, "type").filter(|kind| *kind == "\"text\"").and_then(|_| member(json, "data")) {
-            Some(data) => self.text.extend_from_slice(string(data).as_bytes()),
+            Some(data) => self.text.own.extend_from_slice(string(data).as_bytes()),
             None => self.add_media(json, MEDIA_TOKENS),
         }
     }
@@ -141,12 +143,12 @@ impl Prompt {
         if json == "null" {
             return;
         }
-        let start = self.text.len();
-        self.text.extend_from_slice(&XxHash64::oneshot(0, json.as_bytes()).to_le_bytes());
+        let start = self.text.own.len();
+        self.text.own.extend_from_slice(&XxHash64::oneshot(0, json.as_bytes()).to_le_bytes());
         if self.opaque_bytes < MAX_MEDIA_BYTES {
-            self.text.resize(start + (tokens * BYTES_PER_TOKEN) as usize, 0);
+            self.text.own.resize(start + (tokens * BYTES_PER_TOKEN) as usize, 0);
         }
-        self.opaque_bytes += self.text.len() - start;
+        self.opaque_bytes += self.text.own.len() - start;
         self.opaque_tokens += tokens;
         self.has_urls |= memchr::memmem::find(json.as_bytes(), b"\"http").is_some();
     }
@@ -162,42 +164,42 @@ enum Form {
 }
 
 /// Appends one JSON value to a prompt.
-struct Walk<'a> {
-    prompt: &'a mut Prompt,
+struct Walk<'p, 'a> {
+    prompt: &'p mut Prompt<'a>,
     /// The outline that the parser reads. Long strings arrive empty, and are looked up here.
     outline: &'a Outline<'a>,
     form: Form,
 }
 
-impl Walk<'_> {
-    fn nested(&mut self, form: Form) -> Walk<'_> {
+impl<'a> Walk<'_, 'a> {
+    fn nested(&mut self, form: Form) -> Walk<'_, 'a> {
         Walk { prompt: self.prompt, outline: self.outline, form }
     }
 
     fn punctuate(&mut self, text: &str) {
         if matches!(self.form, Form::Json) {
-            self.prompt.text.extend_from_slice(text.as_bytes());
+            self.prompt.text.own.extend_from_slice(text.as_bytes());
         }
     }
 
     fn scalar<E>(self, value: impl fmt::Display) -> Result<(), E> {
         // Writing to a vector cannot fail.
-        let _ = write!(self.prompt.text, "{value}");
+        let _ = write!(self.prompt.text.own, "{value}");
         Ok(())
     }
 
     /// Appends a message or one of its parts: the role first, and then the other fields sorted by name.
     fn content<'de, M: MapAccess<'de>>(mut self, mut map: M, depth: u8) -> Result<(), M::Error> {
-        let start = self.prompt.text.len();
+        let start = self.prompt.text.end();
         let inner = Form::Content { depth: depth.saturating_add(1) };
-        let mut fields: Vec<((bool, Cow<'de, str>), usize, usize)> = Vec::new();
+        let mut fields: Vec<((bool, Cow<'de, str>), Mark, Mark)> = Vec::new();
         while let Some(Text(name)) = map.next_key()? {
-            let from = self.prompt.text.len();
+            let from = self.prompt.text.end();
             match name.as_ref() {
                 "role" => {
-                    self.prompt.text.push(0);
+                    self.prompt.text.own.push(0);
                     map.next_value_seed(self.nested(inner))?;
-                    self.prompt.text.push(0);
+                    self.prompt.text.own.push(0);
                 }
                 "image_url" | "audio_url" | "input_audio" | "image_embeds" | "file" | "file_data" | "file_url" => {
                     self.prompt.add_media(self.outline.original(map.next_value()?), MEDIA_TOKENS)
@@ -217,22 +219,20 @@ impl Walk<'_> {
                 name if UNREAD.contains(&name) => _ = map.next_value::<IgnoredAny>()?,
                 _ => map.next_value_seed(self.nested(inner))?,
             }
-            if self.prompt.text.len() > from && depth < MAX_SORTED_DEPTH && fields.len() <= MAX_SORTED_FIELDS {
-                fields.push(((name != "role", name), from - start, self.prompt.text.len() - start));
+            let to = self.prompt.text.end();
+            if to > from && depth < MAX_SORTED_DEPTH && fields.len() <= MAX_SORTED_FIELDS {
+                fields.push(((name != "role", name), from, to));
             }
         }
         if fields.len() <= MAX_SORTED_FIELDS && !fields.is_sorted() {
             fields.sort();
-            let unsorted = self.prompt.text.split_off(start);
-            for (_, from, to) in fields {
-                self.prompt.text.extend_from_slice(unsorted.get(from..to).unwrap_or_default());
-            }
+            self.prompt.text.reorder(start, fields.into_iter().map(|(_, from, to)| from..to));
         }
         Ok(())
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Walk<'_> {
+impl<'de> DeserializeSeed<'de> for Walk<'_, '_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -240,7 +240,7 @@ impl<'de> DeserializeSeed<'de> for Walk<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Walk<'_> {
+impl<'de> Visitor<'de> for Walk<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -249,15 +249,10 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_str<E: Error>(mut self, text: &str) -> Result<(), E> {
         self.punctuate("\"");
-        let start = self.prompt.text.len();
-        let all = &mut self.prompt.text;
         match self.outline.cut_from(text) {
-            Some(content) => unescape(content, all).ok_or_else(|| E::custom("half a surrogate pair"))?,
-            None => all.extend_from_slice(text.as_bytes()),
-        }
-        if let Some(header) = all.get(start..).filter(|added| added.starts_with(BILLING_HEADER.as_bytes())) {
-            let length = memchr::memchr(b'\n', header).map_or(header.len(), |at| at + 1);
-            all.drain(start..start + length);
+            Some(Ok(content)) => self.prompt.text.push(without_billing_header(content)),
+            Some(Err(Undecodable)) => return Err(E::custom("half a surrogate pair")),
+            None => self.prompt.text.own.extend_from_slice(without_billing_header(text.as_bytes())),
         }
         self.punctuate("\"");
         Ok(())
@@ -313,16 +308,34 @@ impl<'de> Visitor<'de> for Walk<'_> {
     }
 }
 
+fn without_billing_header(text: &[u8]) -> &[u8] {
+    if !text.starts_with(BILLING_HEADER.as_bytes()) {
+        return text;
+    }
+    memchr::memchr(b'\n', text).and_then(|at| text.get(at + 1..)).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
+    use bytes::Buf as _;
     use serde_json::json;
 
     use super::*;
 
-    fn of(field: &str, json: &str) -> Prompt {
+    /// A prompt that owns all of its text.
+    fn of(field: &str, json: &str) -> Prompt<'static> {
+        of_value(field, json, json)
+    }
+
+    fn of_value(field: &str, value: &str, whole: &str) -> Prompt<'static> {
+        let outline = Outline::of(whole);
+        let outline = outline.with_all_numbers();
         let mut prompt = Prompt::default();
-        prompt.add(field, json, &Outline::of(json).with_all_numbers());
-        prompt
+        prompt.add(field, value, &outline);
+        let mut text = Rope::default();
+        text.own = prompt.text.reader().copy_to_bytes(prompt.text.len()).into();
+        let Prompt { opaque_bytes, opaque_tokens, has_urls, has_other_parts, .. } = prompt;
+        Prompt { text, opaque_bytes, opaque_tokens, has_urls, has_other_parts }
     }
 
     #[test]
@@ -332,13 +345,16 @@ mod tests {
             r#"[ { "content" : "\u4f60\u597d a\/b" , "name": null, "role" : "user" } ]"#,
             r#"[{"role":"user","content":[{"type":"text","text":"你好 a/b","cache_control":{"type":"ephemeral"}}]}]"#,
         ] {
-            assert_eq!(of("messages", messages).text, "\0user\0你好 a/b".as_bytes(), "{messages}");
+            assert_eq!(of("messages", messages).text.own, "\0user\0你好 a/b".as_bytes(), "{messages}");
         }
-        assert_eq!(of("input", r#""你好 a/b""#).text, "\0user\0你好 a/b".as_bytes());
-        assert_eq!(of("tools", r#"[ {"a": 1, "b": "\u0063"} ]"#).text, of("tools", r#"[{"a":1,"b":"c"}]"#).text);
-        assert_eq!(of("tools", "[ ]").text, b"");
+        assert_eq!(of("input", r#""你好 a/b""#).text.own, "\0user\0你好 a/b".as_bytes());
+        assert_eq!(
+            of("tools", r#"[ {"a": 1, "b": "\u0063"} ]"#).text.own,
+            of("tools", r#"[{"a":1,"b":"c"}]"#).text.own
+        );
+        assert_eq!(of("tools", "[ ]").text.own, b"");
         let ids = of("prompt", "[1, 22,\n 333]");
-        assert_eq!((ids.tokens(), ids.is_text(), ids.text), (3, false, of("prompt", "[1,22,333]").text));
+        assert_eq!((ids.tokens(), ids.is_text(), ids.text.own), (3, false, of("prompt", "[1,22,333]").text.own));
     }
 
     #[test]
@@ -356,21 +372,29 @@ mod tests {
             let json = format!(r#"[{{"content":[{{{part}}}]}}]"#);
             let padded = format!(r#"["{}",{json}]"#, long.repeat(20));
             for field in ["messages", "tools"] {
-                let mut found = Prompt::default();
                 let expected = of(field, &json);
                 let value = &padded[padded.len() - 1 - json.len()..padded.len() - 1];
-                found.add(field, value, &Outline::of(&padded).with_all_numbers());
-                let summary = |it: Prompt| (it.tokens(), it.has_urls, it.has_other_parts, it.text);
+                let found = of_value(field, value, &padded);
+                let summary = |it: Prompt<'_>| (it.tokens(), it.has_urls, it.has_other_parts, it.text.own);
                 assert_eq!(summary(found), summary(expected), "{field}: {part}");
             }
         }
     }
 
     #[test]
+    fn long_parts_are_sorted_like_short_ones() {
+        let plain = "a".repeat(5_000);
+        let lines = "b\n".repeat(5_000);
+        let messages = json!([{"content": lines, "name": plain, "role": "user"}, {"content": plain, "role": "tool"}]);
+        let expected = format!("\0user\0{lines}{plain}\0tool\0{plain}");
+        assert_eq!(of("messages", &messages.to_string()).text.own, expected.as_bytes());
+    }
+
+    #[test]
     fn the_billing_header_is_left_out() {
         let system = json!([{"text": "x-anthropic-billing-header: cch=1f;"}, {"text": "Be brief."}]);
-        assert_eq!(of("system", &system.to_string()).text, of("system", r#""Be brief.""#).text);
-        assert_eq!(of("messages", r#""x-anthropic-billing-header: cch=1f;\nBe brief.""#).text, b"Be brief.");
+        assert_eq!(of("system", &system.to_string()).text.own, of("system", r#""Be brief.""#).text.own);
+        assert_eq!(of("messages", r#""x-anthropic-billing-header: cch=1f;\nBe brief.""#).text.own, b"Be brief.");
     }
 
     #[test]
@@ -379,7 +403,7 @@ mod tests {
         let inline = part("image_url", &"A".repeat(1 << 20));
         let linked = part("image_url", "http://h/1.png");
         assert_eq!([&inline, &linked].map(|it| (it.tokens(), it.has_urls)), [(1_000, false), (1_000, true)]);
-        assert_ne!(linked.text, part("image_url", "http://h/2.png").text);
+        assert_ne!(linked.text.own, part("image_url", "http://h/2.png").text.own);
         assert_eq!(part("video_url", "http://h/1.mp4").tokens(), 8_000);
         assert_eq!(of("image_data", r#"["a.png", "b.png"]"#).tokens(), 2_000);
         let document = json!([{"content": [{"source": {"type": "text", "data": "a".repeat(40_000)}}]}]);
@@ -392,14 +416,14 @@ mod tests {
     fn a_small_body_does_not_make_a_huge_text() {
         let videos = of("messages", &json!(vec![json!({"video_url": "v"}); 10_000]).to_string());
         assert_eq!(videos.tokens(), 80_000_000);
-        assert!(videos.text.len() < 2 * MAX_MEDIA_BYTES);
+        assert!(videos.text.own.len() < 2 * MAX_MEDIA_BYTES);
     }
 
     #[test]
     fn what_cannot_be_decoded_counts_as_it_was_written() {
         for json in [r#"[{"image_url":"a"},"\ud800"]"#.to_owned(), "[".repeat(500) + &"]".repeat(500)] {
             let prompt = of("messages", &json);
-            assert_eq!((prompt.is_text(), prompt.text), (true, json.into_bytes()));
+            assert_eq!((prompt.is_text(), prompt.text.own), (true, json.into_bytes()));
         }
     }
 }
