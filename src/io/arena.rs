@@ -18,6 +18,9 @@ pub use run::{BadExtents, Run};
 use seam_checksum::Hasher;
 use serde::{Deserialize, Serialize};
 
+/// A hash is fast only on this many bytes at once, so shorter extents are copied together first.
+const MIN_HASHED_BYTES: usize = 16 * 1024;
+
 /// An error opening an arena.
 #[derive(Debug, thiserror::Error)]
 pub enum ArenaError {
@@ -208,15 +211,25 @@ impl Arena {
     /// Feeds the next `bytes` bytes of `run` to `hasher`, read from memory now.
     pub(crate) fn hash_run(&self, run: &mut Run, bytes: u64, hasher: &mut Hasher) -> Result<(), OutOfArena> {
         let mut left = bytes;
+        let mut short_pieces = Vec::new();
         while let Some(piece) = run.next(left) {
+            left -= piece.bytes;
             let length = usize::try_from(piece.bytes).unwrap_or(usize::MAX);
             let start = self.range(piece.offset, length)?;
-            // SAFETY: `range` has checked that the bytes are within the map, which lives as long as `self`. Their owner
-            // must not change them during a transfer. If it does, only the hash is wrong, because no branch or address
-            // in a hasher depends on the bytes. Copying them out first would halve the speed.
-            hasher.update(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(start), length) });
-            left -= piece.bytes;
+            // SAFETY: `range` has checked that the bytes are within the map, which lives as long as `self`. As in
+            // `read_into`, nothing can rule out that another process or a device writes them meanwhile. Then only the
+            // hash is wrong, because no branch or address in a hasher depends on the bytes. Copying all of them out
+            // first would halve the speed.
+            let piece = unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(start), length) };
+            if length < MIN_HASHED_BYTES && short_pieces.len() < MIN_HASHED_BYTES {
+                short_pieces.extend_from_slice(piece);
+            } else {
+                hasher.update(&short_pieces);
+                short_pieces.clear();
+                hasher.update(piece);
+            }
         }
+        hasher.update(&short_pieces);
         Ok(())
     }
 
@@ -363,6 +376,21 @@ mod tests {
         assert_eq!(arena.read_into(100, &mut []), Ok(()));
         assert!(arena.hash(&[extent(90, 11)], 11).is_err());
         assert!(arena.hash(&[extent(0, 10)], 11).is_err());
+    }
+
+    #[test]
+    fn short_and_long_extents_are_hashed_in_order() {
+        let long = MIN_HASHED_BYTES as u64;
+        let arena = Arena::anonymous(8 * long).unwrap();
+        let bytes = Vec::from_iter((0..8 * long).map(|at| (at % 251) as u8));
+        arena.write(0, &bytes).unwrap();
+        let mut extents = Vec::new();
+        let mut offset = 0;
+        for bytes in [7, long, long - 1, long - 1, 5, 3, 2 * long, 9] {
+            extents.push(Extent { offset, bytes });
+            offset += bytes;
+        }
+        assert_eq!(blake3::hash(&bytes[..offset as usize]), arena.hash(&extents, offset).unwrap());
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use seam_io::arena::Arena;
 use seam_io::net::{EndpointOptions, NodeIdentity};
@@ -107,6 +107,7 @@ impl Landing for Anything {
 }
 
 struct End {
+    arena: Arc<Arena>,
     backend: Arc<dyn Backend>,
     fabric: Option<Arc<dyn Fabric>>,
     runtime: Runtime,
@@ -123,14 +124,14 @@ impl End {
         let fabric = kind.fabric(&node, name == RECEIVES, &arena);
         let within = runtime.enter();
         let backend: Arc<dyn Backend> = match &fabric {
-            None => Arc::new(QuicRail::start(any, &identity, arena, landing).unwrap()),
+            None => Arc::new(QuicRail::start(any, &identity, Arc::clone(&arena), landing).unwrap()),
             Some(fabric) => {
                 let (options, fabric) = (EndpointOptions::default(), Arc::clone(fabric));
-                Arc::new(FabricRail::start(any, &identity, options, fabric, arena, landing).unwrap())
+                Arc::new(FabricRail::start(any, &identity, options, fabric, Arc::clone(&arena), landing).unwrap())
             }
         };
         drop(within);
-        Self { backend, fabric, runtime }
+        Self { arena, backend, fabric, runtime }
     }
 }
 
@@ -230,6 +231,13 @@ impl Sender {
     /// Measures a write into a lease, from its offer to its verification, in GB/s. As in an agent, the caller is a task
     /// on the rail's runtime.
     pub(crate) fn write(&self, bytes: u64) -> f64 {
+        // Change the end of each MiB, so that what the last write has left at the receiver does not verify.
+        for end in (1..=bytes).rev().step_by(1024 * 1024) {
+            self.end
+                .arena
+                .write(end - 16, &SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos().to_le_bytes())
+                .unwrap();
+        }
         let lease = LeaseId { node: self.peer.node.clone(), generation: 1, number: 1 };
         let blocks = vec![Extent { offset: 0, bytes }].into();
         let write = Write { lease, blocks, checksum: Checksum::default(), deadline: LIMIT };

@@ -46,7 +46,7 @@ fn median(values: &[f64]) -> f64 {
     quantile(&mut values.to_vec(), 0.5).unwrap()
 }
 
-/// The median of several measurements in a row, after one that warms up. The bare libraries are timed like this too.
+/// The median of several measurements in a row, after one that warms up. The bare libraries are warm too.
 fn warm(mut measure: impl FnMut() -> f64) -> f64 {
     measure();
     median(&Vec::from_iter((0..plain::TIMES).map(|_| measure())))

@@ -162,7 +162,6 @@ impl<'a> Offer<'a> {
         let counters = &self.shared.counters;
         let session = self.shared.sessions().get(&self.session).filter(|session| session.peer == *peer).cloned();
         let Some(session) = session else { return respond(peer, out, &Reply::NoSession).await };
-        session.entry.expect_put();
         let extents = match self.shared.landing.open(&self.lease, peer, self.bytes).await {
             Ok(extents) => extents,
             Err(reason) => {
@@ -170,6 +169,7 @@ impl<'a> Offer<'a> {
                 return respond(peer, out, &Reply::Refused(truncate(&reason))).await;
             }
         };
+        session.entry.expect_put();
         // Every code path from here must call `quiet` or `unfinished`.
         let run = match Run::disjoint(&extents, self.bytes, self.shared.arena.size()) {
             Ok(run) => run,
@@ -251,11 +251,10 @@ impl<'a> Offer<'a> {
                 Err(_) => return Ended::Unknown,
             };
             // Also wait for the library's notice that the bytes have arrived. `Done` travels separately over QUIC, so
-            // it can get here first. Hash meanwhile; if that fails, it fails again when the hashes are compared.
-            let arrived = timeout(STOP_TIMEOUT, session.entry.arrived(number));
-            match tokio::join!(arrived, verifier.advance(u64::MAX)) {
-                (Ok(()), _) => Ended::Arrived(done),
-                (Err(_), _) => Ended::Unknown,
+            // it can get here first. Hashing before the notice could verify what an earlier write has left in the pages.
+            match timeout(STOP_TIMEOUT, session.entry.arrived(number)).await {
+                Ok(()) => Ended::Arrived(done),
+                Err(_) => Ended::Unknown,
             }
         };
         tokio::select! {

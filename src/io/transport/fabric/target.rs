@@ -15,7 +15,7 @@ use crate::transport::stream::{Outgoing, send_message};
 
 /// The size of a segment. Each segment costs a report, and the peer verifies the last one after the transfer.
 const SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
-/// The maximum number of a write's segments that its link has at a time.
+/// The maximum number of a write's segments that are queued or in flight.
 const WINDOW: usize = 8;
 
 /// Where the bytes of an accepted offer go.

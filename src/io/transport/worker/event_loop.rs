@@ -22,13 +22,13 @@ use crate::transport::waker::Waker;
 const MAX_TRANSFERS: usize = 4_096;
 /// The segments of one write that a library gets at a time. It shares its bandwidth among them, so with more, all would
 /// end together, and the peer could not verify one while the next ones move.
-const SEGMENTS_AT_ONCE: usize = 3;
+const MAX_POSTED_SEGMENTS: usize = 3;
 /// The maximum number of abandoned chunks that are tracked until they end. Beyond this limit, the oldest are dropped.
 const MAX_ABANDONED: usize = 4_096;
 /// Idle polls in a row before the thread starts sleeping between polls.
 const BUSY_POLLS: u32 = 64;
-/// How long the thread polls without sleeping once a write has been offered. That covers a small write, of which waking
-/// threads would be most of the time. Probes never keep the thread awake.
+/// How long the thread polls without sleeping once a write has been offered. Waking threads would otherwise dominate a
+/// small write's latency. Probes never keep the thread awake.
 const AWAKE_FOR: Duration = Duration::from_millis(1);
 /// The time that the library is still polled after the last put has ended.
 const LINGER: Duration = Duration::from_millis(100);
@@ -124,6 +124,10 @@ impl<E: Engine> EventLoop<E> {
         }
     }
 
+    fn is_write_expected(&self, now: Instant) -> bool {
+        now < self.awake_until
+    }
+
     pub(super) fn run(mut self, commands: &Receiver<Command<E>>, waker: &Waker) {
         let _panic_logger = PanicLogger(E::NAME);
         let mut idle_polls = 0;
@@ -145,7 +149,7 @@ impl<E: Engine> EventLoop<E> {
             if moved || !self.transfers.is_empty() && idle_polls < BUSY_POLLS {
                 continue;
             }
-            if Instant::now() < self.awake_until {
+            if self.is_write_expected(Instant::now()) {
                 std::thread::yield_now();
                 continue;
             }
@@ -283,7 +287,7 @@ impl<E: Engine> EventLoop<E> {
                 return true;
             }
             let ahead = unfinished_segments.iter().filter(|write| Some(**write) == transfer.segment_of).count();
-            if ahead >= SEGMENTS_AT_ONCE && !transfer.must_stop() {
+            if ahead >= MAX_POSTED_SEGMENTS && !transfer.must_stop() {
                 return true;
             }
             let mut step = transfer.step(engine);

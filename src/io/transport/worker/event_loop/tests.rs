@@ -282,7 +282,7 @@ fn a_short_stall_fails_nothing() {
 #[test]
 fn a_segment_waits_for_the_earlier_ones_of_its_own_write_only() {
     let mut bench = Bench::new();
-    let _earlier = Vec::from_iter((0..SEGMENTS_AT_ONCE).map(|_| bench.put_segment(1, 7)));
+    let _earlier = Vec::from_iter((0..MAX_POSTED_SEGMENTS).map(|_| bench.put_segment(1, 7)));
     // The mock completes requests by peer, so these would end at once if they were posted.
     bench.ends.borrow_mut().insert(2, Some(true));
     let mut held = bench.put_segment(2, 7);
@@ -306,7 +306,8 @@ fn only_an_offered_write_keeps_the_thread_awake() {
     let begun = Instant::now();
     let mut probe = bench.put(1);
     bench.end(&mut probe.put);
-    assert!(bench.event_loop.awake_until <= begun);
+    assert!(!bench.event_loop.is_write_expected(begun));
     bench.event_loop.execute(Command::StayAwake);
-    assert!((begun + AWAKE_FOR..=Instant::now() + AWAKE_FOR).contains(&bench.event_loop.awake_until));
+    assert!(bench.event_loop.is_write_expected(begun + AWAKE_FOR / 2));
+    assert!(!bench.event_loop.is_write_expected(Instant::now() + AWAKE_FOR));
 }
