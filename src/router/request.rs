@@ -237,8 +237,9 @@ impl Request {
         };
         demand.lora_path = non_null("lora_path").and_then(first_name);
         let outline_of_prompt = outline.with_all_numbers();
-        let mut text = Prompt::with_capacity(outline.as_bytes().len());
-        // The end of the prompt, which is too short for a block.
+        // Growing would copy the text, while reserved memory that stays untouched costs nothing.
+        let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
+        // The end of the prompt, which no block covers.
         let mut rest = Bytes::new();
         // Estimate the prompt's size and hash its blocks only if the request generates output. An auxiliary request
         // needs no free KV cache, and gains nothing from being routed to a cached prefix.

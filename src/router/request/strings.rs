@@ -18,9 +18,9 @@ type Window = [u8; 2 * BLOCK];
 pub(super) enum Content {
     /// The string has no escape, so it is its own content.
     Verbatim,
-    /// In this range of the buffer.
+    /// The content is in this range of the buffer.
     Decoded(Range<usize>),
-    /// Nowhere, because the string has half a surrogate pair. That is valid JSON, but no text.
+    /// The string has half a surrogate pair. That is valid JSON, but no text.
     Undecodable,
 }
 
@@ -153,7 +153,10 @@ fn code_unit(text: &[u8]) -> Option<u16> {
     // Among hex digits, only letters have bit 6 set, and their low bits count up from 1 for `a` or `A`.
     let value = |digit: u8| u16::from((digit & 0xf) + 9 * (digit >> 6));
     let is_hex = [a, b, c, d].iter().fold(true, |all, digit| all & digit.is_ascii_hexdigit());
-    is_hex.then(|| value(a) << 12 | value(b) << 8 | value(c) << 4 | value(d))
+    if !is_hex {
+        return None;
+    }
+    Some(value(a) << 12 | value(b) << 8 | value(c) << 4 | value(d))
 }
 
 #[cfg(test)]
