@@ -11,8 +11,9 @@ use crate::table::{or_dash, paragraph};
 
 const CAVEATS: &str = "The engines are mocks, with timers in place of a model: this shows routing, not GPU \
     performance. Round robin is Seam's own gateway, set to send each request at once to the next engine in turn. Both \
-    got the same requests and the same fault. Until Seam has found the gray path, it sends a second copy of a chat \
-    whose KV transfer is overdue.";
+    got the same requests and the same fault. A path that is up but slow is called gray. Until Seam has found such a \
+    path, it sends a second copy of a chat whose KV transfer is overdue, and the table counts the copy that \
+    answered.";
 
 #[derive(Serialize)]
 pub(super) struct Report {
