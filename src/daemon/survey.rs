@@ -105,7 +105,8 @@ pub async fn run(
         }
     };
     router.step(Input::CheckNow { engine: None, is_quick: false });
-    let is_checking = || router.check_report(None).is_pending && began.elapsed() < limit.mul_f64(CHECKS_SHARE);
+    let is_pending = || router.read(|fleet, now| fleet.checker().has_pending_checks(now, None));
+    let is_checking = || is_pending() && began.elapsed() < limit.mul_f64(CHECKS_SHARE);
     report_while("Checking their output", &is_checking).await;
     let checks = router.check_report(None);
     let failing_kinds = router.read(|fleet, _| {

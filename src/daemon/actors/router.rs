@@ -224,8 +224,19 @@ impl RouterHandle {
         findings
     }
 
+    /// Builds the report of the output check, with the results that involve `engine`, or with all of them. A fleet has
+    /// one for each pair of engines, so other threads get the lock after each engine's. The findings can therefore be
+    /// newer than the results.
     pub(crate) fn check_report(&self, engine: Option<&NodeName>) -> CheckReport {
-        let mut report = self.read(|fleet, now| fleet.checker().check_report(now, engine));
+        let mut state = self.lock();
+        let mut results = Vec::new();
+        for id in state.router.fleet().checker().listed_engines() {
+            results.push(state.router.fleet().checker().last_results(id, engine));
+            state = self.state.give_way(state);
+        }
+        drop(state);
+        let results = results.into_iter().flatten().collect();
+        let mut report = self.read(|fleet, now| fleet.checker().check_report(now, engine, results));
         self.samples.attach(&mut report.findings);
         report
     }

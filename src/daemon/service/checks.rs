@@ -11,26 +11,31 @@ impl Service {
     pub(crate) fn check_report(&self, query: &CheckQuery) -> Result<CheckReport, ServiceError> {
         let inner = self.inner()?;
         inner.engine_admin.require_gateway()?;
-        let found = query.engine.as_ref().map(|text| (text, inner.engine_admin.find(text)));
-        let mut report =
-            inner.cores.router.check_report(found.as_ref().and_then(|(_, it)| Some(&it.as_ref().ok()?.name)));
-        if let Some((text, found)) = found {
-            // An engine that gave wrong output may have been removed since then, so also accept a name from the
-            // findings.
-            let is_past = |name: &_| report.findings.iter().any(|finding| finding.concerns(name));
-            let (name, models) = match found {
-                Ok(engine) => (engine.name, engine.models),
-                Err(error) => (text.parse().ok().filter(is_past).ok_or(error)?, Vec::new()),
-            };
-            report.findings.retain(|it| it.concerns(&name) || it.part == Part::Model && models.contains(&it.model));
-            report.models.retain(|it| models.contains(&it.model));
-            report.results.retain(|result| result.engine == name || result.decode.as_ref() == Some(&name));
-        }
+        let mut report = match &query.engine {
+            Some(text) => self.engine_check_report(text)?,
+            None => inner.cores.router.check_report(None),
+        };
         if query.requests {
             for finding in &mut report.findings {
                 finding.requests = Some(inner.parts.gateway_log.served_by(finding));
             }
         }
+        Ok(report)
+    }
+
+    /// The part of the report that concerns the engine with this name or URL.
+    fn engine_check_report(&self, text: &str) -> Result<CheckReport, ServiceError> {
+        let inner = self.inner()?;
+        let router = &inner.cores.router;
+        // An engine that gave wrong output may have been removed since then, so also accept a name from the findings.
+        let is_past = |name: &_| router.check_report(Some(name)).findings.iter().any(|it| it.concerns(name));
+        let (name, models) = match inner.engine_admin.find(text) {
+            Ok(engine) => (engine.name, engine.models),
+            Err(error) => (text.parse().ok().filter(is_past).ok_or(error)?, Vec::new()),
+        };
+        let mut report = router.check_report(Some(&name));
+        report.findings.retain(|it| it.concerns(&name) || it.part == Part::Model && models.contains(&it.model));
+        report.models.retain(|it| models.contains(&it.model));
         Ok(report)
     }
 

@@ -25,10 +25,17 @@ impl Service {
                 }
             }
         }
-        self.serve_gateway_call(&call)
+        self.serve_gateway_call(call).await
     }
 
-    pub(super) fn serve_gateway_call(&self, call: &GatewayCall) -> Result<Value, ServiceError> {
+    /// A large fleet's report takes long to build, so a thread that serves no requests builds it.
+    pub(super) async fn serve_gateway_call(&self, call: GatewayCall) -> Result<Value, ServiceError> {
+        let service = self.clone();
+        let response = tokio::task::spawn_blocking(move || service.respond_to(&call)).await;
+        response.map_err(|_| ServiceError::ShuttingDown)?
+    }
+
+    fn respond_to(&self, call: &GatewayCall) -> Result<Value, ServiceError> {
         Ok(match call {
             GatewayCall::Engines => serde_json::json!(self.engines()?),
             GatewayCall::CheckReport(query) => serde_json::json!(self.check_report(query)?),

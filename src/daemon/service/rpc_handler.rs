@@ -122,7 +122,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
         Rpc::Pairs { ranks_of } => _ = respond(&responses, &inner.own_pairs(ranks_of.as_ref())).await,
         Rpc::Gateway { .. } if !has_gateway => _ = respond(&responses, &()).await,
         Rpc::Gateway { call } => {
-            let response = service.serve_gateway_call(&call).map_err(|error| error.to_string());
+            let response = service.serve_gateway_call(call).await.map_err(|error| error.to_string());
             let _ = respond(&responses, &response).await;
         }
         Rpc::Traffic(query) => _ = respond(&responses, &has_gateway.then(|| Box::new(inner.traffic(&query)))).await,

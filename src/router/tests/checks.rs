@@ -138,10 +138,27 @@ impl Lab {
     }
 
     fn report(&self) -> CheckReport {
-        self.gateways[0].fleet().checker().check_report(self.gateways[0].now, None)
+        let checker = self.gateways[0].fleet().checker();
+        let results = checker.listed_engines().into_iter().flat_map(|id| checker.last_results(id, None)).collect();
+        checker.check_report(self.gateways[0].now, None, results)
     }
 
     fn count(&self, subject: &str) -> usize {
         self.prompts.iter().filter(|(_, asked, _)| asked == subject).count()
+    }
+}
+
+#[test]
+fn the_results_about_one_engine_are_its_ranks_and_its_pairs() {
+    let gateway = Gateway::direct(two_pairs());
+    let checker = gateway.fleet().checker();
+    let results = |about: Option<&NodeName>| {
+        Vec::from_iter(checker.listed_engines().into_iter().flat_map(|id| checker.last_results(id, about)))
+    };
+    for engine in [name("p0"), name("d1")] {
+        let mut expected = results(None);
+        expected.retain(|it| it.engine == engine || it.decode.as_ref() == Some(&engine));
+        assert_eq!(expected.len(), 3);
+        assert_eq!(results(Some(&engine)), expected);
     }
 }

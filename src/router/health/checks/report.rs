@@ -9,7 +9,7 @@ use seam_types::model::NodeName;
 use super::check::Grade;
 use super::results::{CheckReport, Finding, LastResult, ModelResults, NotExcluded, Part};
 use super::state::{Blame, Checker, Checks, Conviction, Culprit, FAILURES_TO_CONVICT, ModelRecord};
-use crate::engines::{EndpointId, Engine};
+use crate::engines::{EndpointId, Engine, EngineId};
 
 /// The limit on remembered findings that have ended.
 const MAX_PAST_FINDINGS: usize = 256;
@@ -136,35 +136,9 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
 }
 
 impl Checker<'_, &Checks> {
-    /// Builds the report of the output check, leaving out response texts and request ids. If `engine` is given, only
-    /// that engine's checks count as pending.
-    pub fn check_report(&self, now: Mono, engine: Option<&NodeName>) -> CheckReport {
-        let mut results = Vec::new();
-        for engine in self.engines.iter().filter(|engine| engine.is_listed()) {
-            let name = &engine.contact.name;
-            let is_checked = self.model_to_check(engine).is_some();
-            results.extend(engine.ranks().map(|(id, _)| LastResult {
-                engine: name.clone(),
-                rank: (engine.endpoints.len() > 1).then(|| self.global_rank(id)),
-                decode: None,
-                grade: if is_checked && engine.has_one_model() { self.checks.of(id).grade() } else { None },
-            }));
-            if !is_checked {
-                continue;
-            }
-            results.extend(self.check_partners(engine, true).map(|decode| LastResult {
-                engine: name.clone(),
-                rank: None,
-                decode: Some(decode.contact.name.clone()),
-                grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
-                    // Hide the pair's grade if a newer check has been requested. The grade could stay stale for a long
-                    // time, because a pair is not checked while one of its engines gives wrong output.
-                    let asked_at =
-                        self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
-                    if pair.began_at[PromptKind::Short] >= asked_at { pair.grade } else { None }
-                }),
-            }));
-        }
+    /// Builds the report of the output check around the engines' [`last_results`](Self::last_results), leaving out
+    /// response texts and request ids. If `engine` is given, only that engine's checks count as pending.
+    pub fn check_report(&self, now: Mono, engine: Option<&NodeName>, results: Vec<LastResult>) -> CheckReport {
         let mut models = self.model_results();
         for (model, kind) in self.failing_kinds().into_keys() {
             if let Some(results) = models.iter_mut().find(|it| it.model == model) {
@@ -178,5 +152,45 @@ impl Checker<'_, &Checks> {
             results,
             models,
         }
+    }
+
+    /// The engines that have [`last_results`](Self::last_results).
+    pub fn listed_engines(&self) -> Vec<EngineId> {
+        self.engines.iter().filter(|engine| engine.is_listed()).map(|engine| engine.id).collect()
+    }
+
+    /// The last results of an engine's ranks, and of the pairs in which it is the prefill engine. With `about`, only
+    /// those that involve the engine of that name.
+    pub fn last_results(&self, id: EngineId, about: Option<&NodeName>) -> Vec<LastResult> {
+        let Some(engine) = self.engines.by_id(id) else { return Vec::new() };
+        let name = &engine.contact.name;
+        let is_wanted = about.is_none_or(|about| about == name);
+        let is_checked = self.model_to_check(engine).is_some();
+        let mut results = Vec::new();
+        if is_wanted {
+            results.extend(engine.ranks().map(|(id, _)| LastResult {
+                engine: name.clone(),
+                rank: (engine.endpoints.len() > 1).then(|| self.global_rank(id)),
+                decode: None,
+                grade: if is_checked && engine.has_one_model() { self.checks.of(id).grade() } else { None },
+            }));
+        }
+        if !is_checked {
+            return results;
+        }
+        let partners = self.check_partners(engine, true).filter(|it| is_wanted || about == Some(&it.contact.name));
+        results.extend(partners.map(|decode| LastResult {
+            engine: name.clone(),
+            rank: None,
+            decode: Some(decode.contact.name.clone()),
+            grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
+                // Hide the pair's grade if a newer check has been requested. The grade could stay stale for a long
+                // time, because a pair is not checked while one of its engines gives wrong output.
+                let asked_at =
+                    self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
+                if pair.began_at[PromptKind::Short] >= asked_at { pair.grade } else { None }
+            }),
+        }));
+        results
     }
 }

@@ -140,7 +140,7 @@ impl Checker<'_, &Checks> {
     }
 
     /// Whether any gateway has a check to make that is not routine, for this engine or for any.
-    pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
+    pub fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
         // Checks also count as pending while they are held back, which lasts until a poll has shown whether earlier
         // checks have crashed their engines.
         let checkpoint = engine.and_then(|id| self.engines.by_id(id)).map(|it| it.checkpoint());
