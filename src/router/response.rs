@@ -1,5 +1,6 @@
 //! Reads and edits the responses of engines: their usage, signs of garbage, merged parts, and continued streams.
 
+mod cursor;
 mod failure;
 mod merge;
 mod resume;

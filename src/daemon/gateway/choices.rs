@@ -1,6 +1,7 @@
 //! A request for several choices: each is served as a request of its own, and their responses are merged.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -125,7 +126,12 @@ pub(super) async fn serve(
     }
     choices.accounting.first_byte(head.status);
     choices.accounting.close(Ending::Complete);
-    Response::from_parts(head, choices.buffered.release(merger.finish().into()).into())
+    let pieces = merger.finish();
+    head.headers.insert(CONTENT_LENGTH, pieces.iter().map(String::len).sum::<usize>().into());
+    // The body owns the claim, so the pieces count against the limit until they have been sent.
+    let mut buffered = choices.buffered;
+    let pieces = pieces.into_iter().map(move |piece| Ok::<_, Infallible>(buffered.release(piece.into())));
+    Response::from_parts(head, Body::from_stream(stream::iter(pieces)))
 }
 
 impl Choices {
@@ -255,7 +261,7 @@ impl Choices {
             let (mut choices, mut merger) = state?;
             let (last, ending) = match choices.events(&mut merger).await {
                 Ok(Some(events)) => return Some((Ok(events), Some((choices, merger)))),
-                Ok(None) => (Ok(merger.finish()), Ending::Complete),
+                Ok(None) => (Ok(merger.finish().concat()), Ending::Complete),
                 Err(error) => (error.event().await.map(|event| format!("data: {event}\n\n")), Ending::ChoiceFailed),
             };
             choices.accounting.close(ending);

@@ -2,13 +2,11 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt;
 
 use seam_types::sse;
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer};
 use serde_json::Value;
-use serde_json::value::RawValue;
+
+use super::cursor::Cursor;
 
 /// The limit on buffered bytes: whole responses, or incomplete lines of streams.
 const MAX_BUFFERED: usize = 256 << 20;
@@ -108,41 +106,45 @@ impl ResponseMerger {
         }
         let bytes = std::mem::take(&mut part.unread);
         let response = Response::parse(index, &bytes)?;
+        part.items.reserve(bytes.len());
         if self.is_native {
             write_object(&response.members, &mut part.items);
         } else {
-            part.items.reserve(bytes.len());
             write_items(response.choices.iter().flatten(), &mut part.items);
             self.count(index, response.members);
         }
         Ok(())
     }
 
-    /// Returns the remaining text after all choices have ended: the whole response, or a stream's last events.
+    /// Returns the remaining text after all choices have ended: the whole response, or a stream's last events. It comes
+    /// in pieces, because joining large choices would double their memory.
     #[must_use]
-    pub fn finish(mut self) -> String {
+    pub fn finish(mut self) -> Vec<String> {
         if let Some(first) = &mut self.first {
             first.insert("usage".to_owned(), self.usage.to_string().into());
         }
         if self.is_stream {
             let last = self.first.map(|members| Response { members, choices: Some(Vec::new()) }.into_event());
-            return last.unwrap_or_default() + sse::DONE;
+            return vec![last.unwrap_or_default() + sse::DONE];
         }
-        let mut text = String::with_capacity(self.buffered);
+        let mut start = String::new();
         if !self.is_native {
-            text.push('{');
+            start.push('{');
             for (name, value) in self.first.iter().flatten() {
-                write_member(name, value, &mut text);
-                text.push(',');
+                write_member(name, value, &mut start);
+                start.push(',');
             }
-            text.push_str(r#""choices":"#);
+            start.push_str(r#""choices":"#);
         }
-        text.push('[');
+        let mut pieces = vec![start + "["];
         for (number, part) in self.parts.into_values().filter(|part| !part.items.is_empty()).enumerate() {
-            text.push_str(if number > 0 { "," } else { "" });
-            text.push_str(&part.items);
+            if number > 0 {
+                pieces.push(",".to_owned());
+            }
+            pieces.push(part.items);
         }
-        text + if self.is_native { "]" } else { "]}" }
+        pieces.push(if self.is_native { "]" } else { "]}" }.to_owned());
+        pieces
     }
 
     fn event(&mut self, index: usize, data: &[u8]) -> Result<String, MergeError> {
@@ -191,13 +193,26 @@ impl ResponseMerger {
 impl<'a> Response<'a> {
     /// Parses a response or an event, and gives its choice the index that it has in the merged response.
     fn parse(index: usize, json: &'a [u8]) -> Result<Self, MergeError> {
-        let mut parser = serde_json::Deserializer::from_slice(json);
-        let parsed = parser.deserialize_map(ResponseVisitor).and_then(|response| parser.end().map(|()| response));
-        let mut response = parsed.map_err(|_| MergeError::NotJson(index))?;
+        let mut response = str::from_utf8(json).ok().and_then(Self::read).ok_or(MergeError::NotJson(index))?;
         for choice in response.choices.iter_mut().flatten() {
             choice.insert("index".to_owned(), index.to_string().into());
         }
         Ok(response)
+    }
+
+    /// Reads a response in one pass, which looks into its choices but into no other value.
+    fn read(json: &'a str) -> Option<Self> {
+        let mut response = Self { members: Object::new(), choices: None };
+        let mut cursor = Cursor(json);
+        cursor.object(|cursor, name| {
+            if name != "choices" {
+                response.members.insert(name, cursor.value()?.into());
+            } else if cursor.skip("null").is_none() {
+                response.choices = Some(read_choices(cursor)?);
+            }
+            Some(())
+        })?;
+        cursor.rest().is_empty().then_some(response)
     }
 
     fn into_event(mut self) -> String {
@@ -212,37 +227,16 @@ impl<'a> Response<'a> {
     }
 }
 
-/// Reads a response in one pass, which looks into its choices but into no other value.
-struct ResponseVisitor;
-
-impl<'de> Visitor<'de> for ResponseVisitor {
-    type Value = Response<'de>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Self::Value, M::Error> {
-        let mut response = Response { members: Object::new(), choices: None };
-        while let Some(name) = map.next_key::<String>()? {
-            if name == "choices" {
-                let choices: Option<Vec<Choice<'de>>> = map.next_value()?;
-                response.choices = choices.map(|all| all.into_iter().map(Choice::into_object).collect());
-            } else {
-                response.members.insert(name, map.next_value::<&RawValue>()?.get().into());
-            }
-        }
-        Ok(response)
-    }
-}
-
-#[derive(Deserialize)]
-struct Choice<'a>(#[serde(borrow)] BTreeMap<String, &'a RawValue>);
-
-impl<'a> Choice<'a> {
-    fn into_object(self) -> Object<'a> {
-        self.0.into_iter().map(|(name, value)| (name, value.get().into())).collect()
-    }
+fn read_choices<'a>(cursor: &mut Cursor<'a>) -> Option<Vec<Object<'a>>> {
+    let mut choices = Vec::new();
+    cursor.list(|cursor| {
+        let choice = choices.push_mut(Object::new());
+        cursor.object(|cursor, name| {
+            choice.insert(name, cursor.value()?.into());
+            Some(())
+        })
+    })?;
+    Some(choices)
 }
 
 fn write_member(name: &str, json: &str, text: &mut String) {
@@ -302,7 +296,7 @@ mod tests {
             merger.end(index).unwrap();
         }
         let choices = [0, 1, 2, 3].map(|index| json!({"index": index, "text": index}));
-        let joined: Value = serde_json::from_str(&merger.finish()).unwrap();
+        let joined: Value = serde_json::from_str(&merger.finish().concat()).unwrap();
         assert_eq!(joined, json!({"id": 3, "choices": choices, "usage": usage(2, 4)}));
     }
 
@@ -320,7 +314,7 @@ mod tests {
                 merged += &(merger.more(0, one).unwrap() + &merger.more(1, other).unwrap());
             }
             assert_eq!((merger.end(0), merger.end(1), merger.buffered), (Ok(()), Ok(()), 0));
-            assert_eq!(merged + &merger.finish(), expected);
+            assert_eq!(merged + &merger.finish().concat(), expected);
         }
     }
 
@@ -331,10 +325,29 @@ mod tests {
             merger.more(index, json!({"text": index}).to_string().as_bytes()).unwrap();
             merger.end(index).unwrap();
         }
-        assert_eq!(merger.finish(), r#"[{"text":0},{"text":1}]"#);
+        assert_eq!(merger.finish().concat(), r#"[{"text":0},{"text":1}]"#);
         let mut merger = ResponseMerger::native(true);
         let events = merger.more(1, b"data: {\"text\":\"a\"}\n\ndata: [DONE]\n\n").unwrap();
-        assert_eq!(events + &merger.finish(), "data: {\"index\":1,\"text\":\"a\"}\n\ndata: [DONE]\n\n");
+        assert_eq!(events + &merger.finish().concat(), "data: {\"index\":1,\"text\":\"a\"}\n\ndata: [DONE]\n\n");
+    }
+
+    #[test]
+    fn a_response_is_accepted_only_if_it_is_valid_json() {
+        let valid =
+            r#" { "\u0069d" : -1.5e3 , "choices" : [ { "a" : [ "]}\"" , { } ] , "b" : null } , { } ] , "c" : true } "#;
+        let response = Response::read(valid).unwrap();
+        assert_eq!((&*response.members["id"], &*response.members["c"]), ("-1.5e3", "true"));
+        assert_eq!(response.choices.unwrap()[0]["a"], r#"[ "]}\"" , { } ]"#);
+        assert!(Response::read(r#"{"choices":null}"#).unwrap().choices.is_none());
+        for text in [valid.to_owned(), valid.replace(' ', "")] {
+            for at in 0..text.len() {
+                for replacement in ["", ",", ":", "}", "]", "\"", "1", "\u{c}"] {
+                    let changed = [&text[..at], replacement, &text[at + 1..]].concat();
+                    let is_json = serde_json::from_str::<serde::de::IgnoredAny>(&changed).is_ok();
+                    assert_eq!(Response::read(&changed).is_some(), is_json, "{changed}");
+                }
+            }
+        }
     }
 
     #[test]

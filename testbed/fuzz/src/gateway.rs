@@ -99,7 +99,7 @@ fn split(route: Route, body: &[u8]) {
 fn joined(answer: &[u8], is_stream: bool) {
     let mut join = ResponseMerger::new(2, is_stream);
     if (0..2).all(|index| answer.chunks(7).all(|bytes| join.more(index, bytes).is_ok()) && join.end(index).is_ok()) {
-        let all = join.finish();
+        let all = join.finish().concat();
         assert!(is_stream || serde_json::from_str::<&RawValue>(&all).is_ok());
     }
 }
