@@ -137,10 +137,8 @@ fn runtime(moves_bytes: bool) -> std::io::Result<Runtime> {
             available_parallelism().ok().and_then(|all| NonZero::new(all.get() - 1)).map_or(least, |all| all.max(least))
         }
     };
-    match threads.get() {
-        1 => Builder::new_current_thread().enable_all().build(),
-        threads => Builder::new_multi_thread().worker_threads(threads).enable_all().build(),
-    }
+    let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+    builder.worker_threads(threads.get()).on_thread_park(allocator::collect_if_due).enable_all().build()
 }
 
 /// The shutdown signals, SIGTERM and SIGINT.
