@@ -3,9 +3,9 @@
 //! The program uses mimalloc. The libc allocator takes a sixth of a request's time, and keeps returning transfer buffers
 //! to the kernel only to allocate them again.
 //!
-//! By default, mimalloc does two chores during whichever allocation comes next, when the thread may hold the router's
-//! lock. After a peak, returning free pages takes up to 200 ms, and collecting the blocks that other threads have freed
-//! takes up to 20 ms. Both are therefore done elsewhere.
+//! By default, mimalloc cleans up during whichever allocation comes next, when the thread may hold the router's lock.
+//! After a peak, returning free pages takes up to 200 ms, so a background thread does it. Collecting the blocks that
+//! other threads have freed takes over 10 ms, so each worker does it while it is idle.
 
 use std::cell::Cell;
 use std::ffi::c_long;
@@ -24,7 +24,8 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(3);
 const FALLBACK_DELAY_MS: c_long = 60_000;
 /// How often a worker collects the blocks that other threads have freed.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of slow allocations after which a worker collects them even though it has work. mimalloc allows no more.
+/// A thread that is never idle still collects after this many allocations on mimalloc's slow path. This is the
+/// option's maximum.
 const FALLBACK_ALLOCATIONS: c_long = 1_000_000;
 
 thread_local! {
@@ -39,7 +40,8 @@ pub(crate) fn collect_if_due() {
     }
 }
 
-/// Starts the thread that returns free pages. Must be called while the process has one thread.
+/// Defers mimalloc's own clean-up, and starts the thread that returns free pages. Must be called while the process has
+/// one thread.
 pub(crate) fn purge_in_background() -> io::Result<()> {
     // SAFETY: mimalloc's options are not synchronised, but no other thread exists yet.
     unsafe {
