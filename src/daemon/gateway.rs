@@ -190,6 +190,7 @@ fn start_shared(
         in_flight: Pool::new(connections),
         body_memory: Pool::new(MAX_BODIES_KIB),
         response_memory: Pool::new(usize::MAX),
+        merge_overdraft: Arc::new(Semaphore::new(1)),
         uploads: uploads::Uploads::new(MAX_BODIES_KIB, connections),
         known_fields: known_fields::KnownFields::default(),
         end_tokens: Default::default(),

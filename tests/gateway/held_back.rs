@@ -2,15 +2,19 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use axum::response::IntoResponse;
 use futures_util::{StreamExt as _, stream};
+use seam_config::source::ConfigSource;
 use seam_router::EngineRole;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 
 use crate::direct::aggregated;
-use crate::engines::{Engines, Leg, Options, expected_texts, options};
+use crate::engines::{Engine, Engines, Leg, Options, expected_texts, options};
 use crate::mesh::{CHAT, Host, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted};
 use crate::support::common::wait_timeout;
@@ -125,6 +129,42 @@ async fn one_engine_serves_the_choices_that_there_is_no_memory_to_merge_if_it_ma
         assert_eq!((decode.legs(Leg::Decode) > 0, decode.legs(Leg::Aggregated) > 0), (true, may_aggregate));
         gateway.ends().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_one_request_at_a_time_merges_beyond_the_memory_limit() {
+    // The last choice of each request is held up, while the others fill the buffer.
+    let release = CancellationToken::new();
+    let (held, legs) = (release.clone(), Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]));
+    let script = move |_, body: Value| {
+        let user = ["one", "other"].iter().position(|user| body["user"] == *user);
+        let is_held = user.is_some_and(|user| legs[user].fetch_add(1, Ordering::Relaxed) == 23);
+        let held = held.clone();
+        async move {
+            if is_held {
+                held.cancelled().await;
+            }
+            None
+        }
+    };
+    let quick = || Options { output_tokens: 200, ..options().scale_time(0.0) };
+    let (prefill, decode) = (Engine::start(quick()).unwrap(), Scripted::start(quick(), script).await);
+    let mut source = ConfigSource::default();
+    source.add_engine(&prefill.url().parse().unwrap(), EngineRole::Prefill, None, None);
+    source.add_engine(&decode.url.parse().unwrap(), EngineRole::Decode, None, None);
+    let gateway = Host::from_flags(source, &[NO_MEMORY, "gateway.local=false"]).await;
+    gateway.await_idle().await;
+
+    let ask = async |user: &str| {
+        let reply = gateway.ask(PLAIN, &with(plain(0), &json!({"n": 24, "max_tokens": 200, "user": user}))).await;
+        release.cancel();
+        (reply.status, reply.text().contains("responses_full"))
+    };
+    let mut replies = <[_; 2]>::from(tokio::join!(ask("one"), ask("other")));
+    replies.sort_unstable();
+    assert_eq!(replies, [(200, false), (503, true)]);
+    assert_eq!(ask("later").await, (200, false));
+    gateway.ends().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,7 +13,7 @@ use futures_util::future::OptionFuture;
 use futures_util::stream;
 use http_body_util::BodyExt;
 use seam_router::{MergeError, Parts, ResponseMerger, Route};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
@@ -70,6 +70,8 @@ struct Choices {
     accounting: Accounting,
     /// Accounts for the memory of non-streamed responses that are waiting to be merged.
     buffered: Buffered,
+    /// Lets this request exceed `gateway.max_buffered`.
+    overdraft: Option<OwnedSemaphorePermit>,
     permit: Claim,
 }
 
@@ -96,6 +98,7 @@ pub(super) async fn serve(
         receiver,
         accounting,
         buffered: Buffered::default(),
+        overdraft: None,
         permit,
     };
     let mut head = loop {
@@ -128,9 +131,12 @@ pub(super) async fn serve(
     choices.accounting.close(Ending::Complete);
     let pieces = merger.finish();
     head.headers.insert(CONTENT_LENGTH, pieces.iter().map(String::len).sum::<usize>().into());
-    // The body owns the claim, so the pieces count against the limit until they have been sent.
-    let mut buffered = choices.buffered;
-    let pieces = pieces.into_iter().map(move |piece| Ok::<_, Infallible>(buffered.release(piece.into())));
+    // The body owns the claim and the overdraft, so the pieces count against the limit until they have been sent.
+    let Choices { mut buffered, overdraft, .. } = choices;
+    let pieces = pieces.into_iter().map(move |piece| {
+        let _overdraft = &overdraft;
+        Ok::<_, Infallible>(buffered.release(piece.into()))
+    });
     Response::from_parts(head, Body::from_stream(stream::iter(pieces)))
 }
 
@@ -209,9 +215,7 @@ impl Choices {
                     // Drop the part's bytes, which releases the part's own claim on the buffer limit. Otherwise they
                     // would count twice, because they are also included in `total`.
                     drop(bytes);
-                    // If the buffer limit is reached, give up merging only if a single engine can serve the whole
-                    // request instead. Otherwise continue, bounded only by the merger's own size limit.
-                    if self.buffered.resize(&self.gateway, self.caller.client, total).is_err() && self.may_aggregate() {
+                    if self.buffered.resize(&self.gateway, self.caller.client, total).is_err() && !self.overdraw() {
                         return Err(ChoiceError::NoMemory.into());
                     }
                 }
@@ -219,6 +223,15 @@ impl Choices {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether this request may go on buffering beyond the limit. That is the last resort for a request that
+    /// no single engine can serve, and only one request gets it at a time.
+    fn overdraw(&mut self) -> bool {
+        if self.overdraft.is_none() && !self.may_aggregate() {
+            self.overdraft = self.gateway.merge_overdraft.clone().try_acquire_owned().ok();
+        }
+        self.overdraft.is_some()
     }
 
     fn may_aggregate(&self) -> bool {

@@ -50,6 +50,8 @@ pub(super) struct Gateway {
     pub(super) body_memory: Arc<Pool>,
     /// The bytes of responses that are held back. `gateway.max_buffered` limits them.
     pub(super) response_memory: Arc<Pool>,
+    /// Has one permit, with which a request's choices may exceed that limit while they are merged.
+    pub(super) merge_overdraft: Arc<Semaphore>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
     /// The tokens that are known to end a complete response on each engine. They are cached so that only an engine's
