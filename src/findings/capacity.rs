@@ -93,7 +93,16 @@ fn outlook(roles: &[RoleUse]) -> String {
         format!("About {factor:.1} times the strict traffic would fit; beyond that, {add}.")
     } else {
         // No finding shows an overload, so the estimate may be too cautious.
-        format!("No more strict traffic is likely to fit; {add}, or use faster ones.")
+        format!("No more strict traffic is likely to fit, because {}; {add}, or use faster ones.", risk(short.role))
+    }
+}
+
+/// Why requests can miss their targets although the role is not fully busy.
+fn risk(role: EngineRole) -> &'static str {
+    match role {
+        EngineRole::Prefill => "a burst or a long prompt makes others wait",
+        EngineRole::Decode => "a burst fills the batches or slows their steps",
+        EngineRole::Both => "a burst or a long prompt delays other requests",
     }
 }
 
@@ -118,7 +127,13 @@ mod tests {
         let busy = "m: prefill 89 % busy (30 % strict), decode 35 % busy (25 % strict). ";
         for (prefill, decode, outlook) in [
             (Some(2.31), Some(3.0), "About 2.3 times the strict traffic would fit; beyond that, add prefill engines."),
-            (Some(2.31), Some(0.8), "No more strict traffic is likely to fit; add decode engines, or use faster ones."),
+            (
+                Some(0.8),
+                Some(2.31),
+                "No more strict traffic is likely to fit, because a burst or a long prompt makes others wait; \
+                 add prefill engines, or use faster ones.",
+            ),
+            (Some(2.31), Some(1.5), "About 1.5 times the strict traffic would fit; beyond that, add decode engines."),
             (Some(31.0), None, "Over 10 times the strict traffic would fit."),
             (None, None, "For more throughput, add prefill engines."),
         ] {

@@ -176,10 +176,12 @@ impl ExpectedTraffic {
         rivals
     }
 
-    /// Returns `None` unless this gateway has had strict requests for the model.
+    /// Returns `None` unless this gateway has had enough strict requests for the model to know their sizes. Among a
+    /// few, one long prompt would pass for a large part of the traffic.
     pub(super) fn strict_traffic(&self, pool: u64) -> Option<StrictTraffic> {
         let own = self.own.iter().filter(|it| it.expectation.pool == pool && is_strict(it.expectation.urgency));
-        let tightest = own.min_by_key(|it| it.expectation.targets.ttft_us.unwrap_or(u64::MAX))?;
+        let known = own.filter(|it| it.first_tokens_us.len() >= SAMPLES / 2);
+        let tightest = known.min_by_key(|it| it.expectation.targets.ttft_us.unwrap_or(u64::MAX))?;
         Some(StrictTraffic {
             has_tolerant: self.of_pool(pool).any(|it| !is_strict(it.urgency)),
             target_us: tightest.expectation.targets.ttft_us.map(|us| us as f64),
@@ -197,5 +199,20 @@ impl ExpectedTraffic {
             None => self.of_pool(pool).map(|it| it.urgency).max(),
         };
         Some(StreamPace { urgency: urgency?, tpot_us })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_few_requests_give_no_estimate_of_the_strict_traffic() {
+        let mut expected = ExpectedTraffic::default();
+        for _ in 0..16 {
+            assert!(expected.strict_traffic(1).is_none());
+            expected.record(Mono(0), 1, &Class::FIRST, 40_000, 0);
+        }
+        assert_eq!(expected.strict_traffic(1).unwrap().first_tokens_us, [40e3; 16]);
     }
 }

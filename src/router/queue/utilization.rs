@@ -33,7 +33,7 @@ pub struct RoleUse {
     /// The part of `busy` that strict classes use.
     pub strict: f64,
     /// The estimated factor by which strict traffic could grow, and still meet its targets in this role. It is `None`
-    /// without strict traffic, and for prompts that do not take turns.
+    /// with too few strict requests, and for prompts that do not take turns.
     pub growth: Option<f64>,
 }
 
