@@ -252,7 +252,7 @@ impl Client {
     }
 
     fn named(&self, method: &Method, path: &str) -> String {
-        format!("{method} {}{path}", self.inner.agent.name)
+        format!("{method} {}{}", self.inner.agent.name, path.trim_end_matches(['?', '&']))
     }
 }
 

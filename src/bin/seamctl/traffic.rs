@@ -32,7 +32,7 @@ pub(crate) fn text(traffic: &MeshTraffic) -> String {
         "model, in the\nlast minute",
         "requests\nper second",
         "errors\nper second",
-        "time to first\ntoken p50, p99",
+        "first token of a\nstream p50, p99",
         "time per token\np50, p99",
         "cache\nhits",
         "longest\nqueue",
