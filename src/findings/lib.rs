@@ -35,7 +35,7 @@ pub use findings::{Finding, Level};
 pub use host::{Condition, Host};
 pub use order::{BadOrder, MAX_REASON, OrderLine, OrderRequest, Ordered};
 pub use overview::{Answer, Overview, Row};
-pub use paths::{Cell, CellReading, Doubt, PathDetail, Paths, Readings, reading};
+pub use paths::{Cell, CellReading, PathDetail, Paths, Readings, reading};
 pub use registry::{Book, EVERY_INCARNATION, MAX_ORDERS, Taken};
 pub use report::{Decided, Decisions, HISTORY_MS, Happening, Kind, Refusal, Report, Traffic};
 pub use text::{clock, worded};

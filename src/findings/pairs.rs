@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use seam_cores::policy::limits::Limits;
 use seam_engines::connector::Connector;
 use seam_router::{EndpointName, Fleet, MatrixCell, PathFinding, Resolution, Rules, engine_path};
-use seam_types::api::{OverrideLine, PathLine};
+use seam_types::api::{Doubt, OverrideLine, PathLine};
 use seam_types::core::{Mono, Now};
 use seam_types::diagnosis::Fault;
 use seam_types::model::{Blame, Evidence, NodeName, PathHealth, PathId, WorkloadName};
 use seam_types::stats::quantile;
 use serde::{Deserialize, Serialize};
 
-use super::{Doubt, PathDetail};
+use super::PathDetail;
 
 /// The most entries in one response.
 pub const MAX_PAIRS: usize = 4_096;
@@ -176,15 +176,20 @@ impl EnginePair {
     pub fn line(&self) -> Option<PathLine> {
         let health = self.health()?;
         let age_ms = if self.fault.is_some() { None } else { self.age_ms };
-        Some(PathLine { path: self.path(), pool: None, health, evidence: Evidence::Own, age_ms })
+        Some(PathLine { path: self.path(), pool: None, health, doubt: self.doubt(), evidence: Evidence::Own, age_ms })
+    }
+
+    /// A pair that is suspected of a fault has been proven neither gray nor healthy.
+    fn doubt(&self) -> Option<Doubt> {
+        let is_suspect = self.fault.as_ref().is_some_and(|fault| !fault.health.state.is_degraded());
+        if is_suspect { Some(Doubt::Unproven) } else { None }
     }
 
     pub fn detail(&self) -> Option<PathDetail> {
-        let is_suspect = self.fault.as_ref().is_some_and(|fault| !fault.health.state.is_degraded());
         Some(PathDetail {
             health: self.health()?,
             path: self.path(),
-            doubt: if is_suspect { Some(Doubt::Unproven) } else { None },
+            doubt: self.doubt(),
             since_ms: self.fault.as_ref().and_then(|fault| fault.since_ms),
             blame: self.fault.as_ref().and_then(|fault| fault.blame),
             gbps: 0.0,

@@ -6,22 +6,12 @@ use std::ops::Not;
 use seam_cores::health::Thresholds;
 use seam_cores::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RELEASE_BELOW, RESTRICTED_ABOVE};
 use seam_cores::health::window::Point;
-use seam_types::api::OverrideLine;
-use seam_types::model::{Blame, NodeName, PathHealth, PathId, PathState, coded};
+use seam_types::api::{Doubt, OverrideLine};
+use seam_types::model::{Blame, NodeName, PathHealth, PathId, PathState};
 use serde::{Deserialize, Serialize};
 
 /// The drop rate from which a path is called lossy rather than slow.
 const LOSSY_FROM: f64 = 0.5;
-
-coded!(
-    /// The reason a path's state cannot be trusted.
-    Doubt {
-        /// It has too few samples.
-        Unproven = "unproven",
-        /// Its newest sample is too old.
-        Stale = "stale",
-    }
-);
 
 /// One path, as its source knows it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

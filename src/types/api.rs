@@ -9,7 +9,7 @@ use crate::model::{
     Checksum, Extent, Lease, LeaseId, ModelName, NodeName, PathId, PathState, RailName, RequestId, WorkloadName,
 };
 
-pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status, Unready};
+pub use status::{Doubt, EngineLine, LeaseLine, MemberLine, PathLine, Status, Unready};
 
 /// The body of `POST /v1/route`. This type is also journaled, so it skips unknown fields from later versions. API
 /// callers go through [`RouteBody`], which rejects them.

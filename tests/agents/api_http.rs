@@ -467,8 +467,8 @@ fn response_types_match_the_openapi_document() {
         ),
         (
             "PathLine",
-            round_trip::<api::PathLine>(json!({"path": path, "pool": "a", "health": health, "evidence": "own",
-            "age_ms": 1})),
+            round_trip::<api::PathLine>(json!({"path": path, "pool": "a", "health": health, "doubt": "stale",
+            "evidence": "own", "age_ms": 1})),
         ),
         (
             "LeaseLine",

@@ -29,7 +29,8 @@ use std::collections::BTreeMap;
 use seam_cores::policy::record::DecisionRecord;
 use seam_tools::client::ClientError;
 use seam_types::api::{
-    Arrival, ChunkTaken, Done, OverrideLine, PathLine, RouteRequest, TransferAnswer, TransferReport, TransferResult,
+    Arrival, ChunkTaken, Done, Doubt, OverrideLine, PathLine, RouteRequest, Status, TransferAnswer, TransferReport,
+    TransferResult,
 };
 use seam_types::model::{LeaseId, Outcome, PathState, Reason};
 use seam_types::sweep::sweep;
@@ -421,6 +422,21 @@ async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdic
     let accepted: Vec<bool> = verdicts.iter().map(|verdict| verdict.accepted).collect();
     assert_eq!(accepted, [true, true, false], "{verdicts:?}");
     until("the path is quarantined", async || p0.state_of("d0").await == Some(PathState::Quarantined)).await;
+    for host in [p0, d0] {
+        host.agent.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_path_with_too_few_samples_is_not_shown_as_healthy() {
+    let mut world = World::new().await;
+    let d0 = world.decode("d0", HostOptions::default()).await;
+    let more = "[policy.thresholds]\nmin_samples = 60\nstale_after_ms = 600000\nfresh_ms = 600000";
+    let p0 = world.prefill("p0", HostOptions { probe: "10s", more, ..HostOptions::default() }).await;
+    until("p0 has a path", async || !p0.paths().await.is_empty()).await;
+    assert_eq!(p0.paths().await[0].doubt, Some(Doubt::Unproven));
+    let status: Status = p0.client.get("/v1/status").await.unwrap();
+    assert_eq!(status.paths, [("unproven".to_owned(), 1)]);
     for host in [p0, d0] {
         host.agent.shutdown().await;
     }

@@ -42,6 +42,12 @@ fn path(destination: &str, state: &str) -> Value {
     })
 }
 
+fn new_path() -> Value {
+    let mut path = path("decode-2", "healthy");
+    path["doubt"] = json!("unproven");
+    path
+}
+
 /// Starts the mock agent and returns its URL.
 pub(crate) async fn agent() -> String {
     let status = json!({"node": "prefill-0", "cluster": "seam", "generation": 17, "roles": ["prefill", "decode"],
@@ -67,7 +73,9 @@ pub(crate) async fn agent() -> String {
         .route("/v1/members", get(move || async { Json(members) }))
         .route(
             "/v1/paths",
-            get(|| async { Json(json!([path("decode-0", "healthy"), path("decode-1", "degraded_usable")])) }),
+            get(|| async {
+                Json(json!([path("decode-0", "healthy"), path("decode-1", "degraded_usable"), new_path()]))
+            }),
         )
         .route("/v1/leases", get(move || async { Json(leases) }))
         .route(

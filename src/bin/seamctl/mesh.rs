@@ -10,9 +10,9 @@ use clap::Args;
 use seam_findings::unknown::AssumedGbps;
 use seam_findings::{Condition, Decisions, Host, Overview, Paths, Why, clock};
 use seam_tools::client::{Client, ClientError, segment};
-use seam_types::api::Status;
+use seam_types::api::{Doubt, Status};
 use seam_types::diagnosis::names;
-use seam_types::model::{Blame, NodeName, Role};
+use seam_types::model::{Blame, NodeName, PathState, Role};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -163,6 +163,15 @@ fn screen(text: &str) -> String {
     format!("\u{1b}[H\u{1b}[J{}", fitting.collect::<String>())
 }
 
+/// A path's state for a table. A path is healthy until its samples say otherwise, so a doubt replaces that state.
+pub(crate) fn path_state(state: PathState, doubt: Option<Doubt>) -> String {
+    match doubt {
+        None => state.to_string(),
+        Some(doubt) if state == PathState::Healthy => doubt.to_string(),
+        Some(doubt) => format!("{state}, {doubt}"),
+    }
+}
+
 pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     #[derive(Default, serde::Deserialize)]
     #[serde(default)]
@@ -180,7 +189,6 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let rows = paths.iter().map(|detail| {
         let path = &detail.path;
         let state = detail.health.state;
-        let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
         let is_assumed = detail.gbps == 0.0
             || assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
         let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
@@ -198,7 +206,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         let overridden = detail.overridden.as_ref();
         [
             pairs.name(path),
-            format!("{state}{doubt}"),
+            path_state(state, detail.doubt),
             or_dash(detail.since_ms.map(clock)),
             or_dash(fault),
             format!("{:.2}", detail.health.gfs),

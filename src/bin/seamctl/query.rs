@@ -190,11 +190,16 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         return crate::mesh::paths(flags).await;
     }
     let pairs = crate::mesh::pairs::EnginePairs::fetch(&client).await;
+    let next = if paths.is_empty() {
+        "a path is listed on the host where it starts. Next: seamctl paths --all"
+    } else {
+        "p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID"
+    };
     let rows = paths.iter().map(|line| {
         let health = &line.health;
         [
             pairs.name(&line.path),
-            health.state.to_string(),
+            crate::mesh::path_state(health.state, line.doubt),
             format!("{:.3}", health.gfs),
             format!("{:.2}", health.p99_latency_ms),
             format!("{:.2}", health.jitter_ms),
@@ -206,9 +211,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let text = unwrapped(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
     let found = count(paths.len(), "path");
     let notes = pairs.notes();
-    print(&format!(
-        "{text}\n{notes}{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"
-    ))
+    print(&format!("{text}\n{notes}{found}; {next}\n"))
 }
 
 /// The subcommands of `seamctl lease`.

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use seam_types::api::Doubt;
 use seam_types::core::{Core, Mono, Now};
-use seam_types::model::{Generation, Lease, Mover, PathId, Profile, RequestId, Workload};
+use seam_types::model::{Generation, Lease, Mover, PathId, Profile, Reason, RequestId, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Input, Output};
@@ -199,11 +200,12 @@ impl Policy {
         self.view.own_token_time_ratio().filter(|ratio| live.slowness(Some(*ratio)) > 0.0)
     }
 
-    /// Returns the reason if a path is unproven or stale.
+    /// Returns whether a path is unproven or stale.
     #[must_use]
-    pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<seam_types::model::Reason> {
+    pub fn doubt(&self, path: &super::view::ViewedPath) -> Option<Doubt> {
         let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
-        live.doubt(path.evidence, path.age_ms, path.health.sample_count).map(|verdict| verdict.code)
+        let verdict = live.doubt(path.evidence, path.age_ms, path.health.sample_count)?;
+        Some(if verdict.code == Reason::RejectedStale { Doubt::Stale } else { Doubt::Unproven })
     }
 
     /// The settings in effect.

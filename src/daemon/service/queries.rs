@@ -7,7 +7,7 @@ use seam_engines::State;
 use seam_findings::failures::Failures;
 use seam_findings::pairs::EnginePair;
 use seam_findings::unknown::known_kv_bytes;
-use seam_types::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
+use seam_types::api::{Doubt, EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use seam_types::model::{DecisionId, NodeName, PathState, WorkloadName};
 
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, json, millis};
@@ -15,6 +15,14 @@ use crate::engine::drain::{EngineWork, Pending};
 
 /// A path with at least this many samples, all lost, is reported as unreachable.
 const LOST_SAMPLES: u32 = 3;
+
+/// The name under which the status counts a path.
+fn counted_state(path: &PathLine) -> &'static str {
+    match path.doubt {
+        Some(doubt) if path.health.state == PathState::Healthy => doubt.as_str(),
+        _ => path.health.state.as_str(),
+    }
+}
 
 impl Service {
     /// A summary of this node.
@@ -27,10 +35,10 @@ impl Service {
         let config = inner.config.borrow().clone();
         let paths = self.rail_paths().await?;
         let pairs = inner.cores.router.read(|fleet, _| fleet.pair_views());
-        let of_pairs = pairs.iter().filter(|pair| pair.hosts.is_none()).map(|pair| pair.health.state);
-        let all = Vec::from_iter(paths.iter().map(|path| path.health.state).chain(of_pairs));
-        let in_state = |state: PathState| all.iter().filter(|own| **own == state).count();
-        let states = PathState::ALL.iter().map(|&state| (state.as_str().to_owned(), count(in_state(state))));
+        let of_pairs = pairs.iter().filter(|pair| pair.hosts.is_none()).map(|pair| pair.health.state.as_str());
+        let all = Vec::from_iter(paths.iter().map(counted_state).chain(of_pairs));
+        let names = PathState::ALL.iter().map(|it| it.as_str()).chain(Doubt::ALL.iter().map(|it| it.as_str()));
+        let states = names.map(|name| (name.to_owned(), count(all.iter().filter(|own| **own == name).count())));
         let leases = self.leases().await?;
         let members = mesh.members().await;
         let recovering = match inner.cores.ledger.get() {
@@ -109,15 +117,18 @@ impl Service {
     pub(super) async fn rail_paths(&self) -> Result<Vec<PathLine>, ServiceError> {
         let policy = self.inner()?.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let reported = self.inner()?.reported_transfers();
-        let line = move |path: seam_cores::policy::view::ViewedPath| PathLine {
-            health: reported.get(&path.spec.id.destination).map_or(path.health, |it| path.health.shown_with(it)),
-            path: path.spec.id,
-            pool: Some(path.target.pool.clone()),
-            evidence: path.evidence,
-            age_ms: path.age_ms,
-        };
-        let read = policy.read(move |core, now| core.view().paths(now).map(line).collect()).await;
-        read.map_err(|full| super::overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)
+        let read = policy.read(move |core, now| {
+            let lines = core.view().paths(now).map(|path| PathLine {
+                health: reported.get(&path.spec.id.destination).map_or(path.health, |it| path.health.shown_with(it)),
+                doubt: core.doubt(&path),
+                path: path.spec.id,
+                pool: Some(path.target.pool.clone()),
+                evidence: path.evidence,
+                age_ms: path.age_ms,
+            });
+            lines.collect()
+        });
+        read.await.map_err(|full| super::overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)
     }
 
     /// The leases that this host has granted, then those that it holds on others.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use seam_cores::policy::explain::explain_candidate;
 use seam_engines::State;
-use seam_findings::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading, worded};
+use seam_findings::{Cell, CellReading, PathDetail, Refusal, Report, reading, worded};
 use seam_types::api::EngineLine;
-use seam_types::model::{NodeName, PathHealth, PathId, RailName, Reason};
+use seam_types::model::{NodeName, PathHealth, PathId, RailName};
 
 use super::overrides::override_line;
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
@@ -159,9 +159,7 @@ impl ServiceInner {
                 core.view().paths(now).filter(|path| to.as_ref().is_none_or(|to| *to == path.spec.id.destination));
             let details = meant.map(|path| PathDetail {
                 health: reported.get(&path.spec.id.destination).map_or(path.health, |it| path.health.shown_with(it)),
-                doubt: core
-                    .doubt(&path)
-                    .map(|why| if why == Reason::RejectedStale { Doubt::Stale } else { Doubt::Unproven }),
+                doubt: core.doubt(&path),
                 since_ms: None,
                 blame: core.view().blame(&path.spec.id, path.health.state),
                 gbps: path.spec.bandwidth_gbps,

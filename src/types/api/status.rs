@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Evidence, Extent, Generation, LeaseId, NodeName, PathHealth, PathId, PoolName, RequestId, Role};
+use crate::model::{
+    Evidence, Extent, Generation, LeaseId, NodeName, PathHealth, PathId, PoolName, RequestId, Role, coded,
+};
 
 /// `GET /v1/status`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -47,7 +49,7 @@ pub struct Status {
     pub arena: Option<(String, u64)>,
     /// Members alive, this node included.
     pub members_alive: u32,
-    /// The number of paths in each state.
+    /// The number of paths in each state. A path that only seems healthy counts as `unproven` or `stale`.
     pub paths: Vec<(String, u32)>,
     /// The number of decisions in this incarnation.
     pub decisions: u64,
@@ -140,6 +142,16 @@ pub struct EngineLine {
     pub requests: u32,
 }
 
+coded!(
+    /// The reason a path's state cannot be trusted.
+    Doubt {
+        /// It has too few samples.
+        Unproven = "unproven",
+        /// Its newest sample is too old.
+        Stale = "stale",
+    }
+);
+
 /// One line of `GET /v1/paths`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathLine {
@@ -149,6 +161,9 @@ pub struct PathLine {
     pub pool: Option<PoolName>,
     /// The path's measurements.
     pub health: PathHealth,
+    /// Set if the measurements cannot be trusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub doubt: Option<Doubt>,
     /// The origin of the samples.
     pub evidence: Evidence,
     /// The age of the newest sample, in milliseconds.
