@@ -431,7 +431,8 @@ async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdic
 async fn a_path_with_too_few_samples_is_not_shown_as_healthy() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", HostOptions::default()).await;
-    let more = "[policy.thresholds]\nmin_samples = 60\nstale_after_ms = 600000\nfresh_ms = 600000";
+    let more = "[policy.thresholds]\nmin_samples = 60\ncandidate_window = 60\n\
+                stale_after_ms = 600000\nfresh_ms = 600000";
     let p0 = world.prefill("p0", HostOptions { probe: "10s", more, ..HostOptions::default() }).await;
     until("p0 has a path", async || !p0.paths().await.is_empty()).await;
     assert_eq!(p0.paths().await[0].doubt, Some(Doubt::Unproven));
