@@ -115,12 +115,15 @@ async fn nothing_is_added_to_an_event_that_is_cut_off_beyond_the_limit() {
     gateway.ends().await;
 }
 
+fn instant_long_answers() -> Options {
+    Options { output_tokens: 200, ..options().scale_time(0.0) }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_engine_serves_the_choices_that_there_is_no_memory_to_merge_if_it_may() {
     for may_aggregate in [true, false] {
         let engines = Engines::default();
-        let [prefill, decode] =
-            [(); 2].map(|()| engines.start(Options { output_tokens: 200, ..options().scale_time(0.0) }));
+        let [prefill, decode] = [(); 2].map(|()| engines.start(instant_long_answers()));
         let settings = [NO_MEMORY, &format!("gateway.local={may_aggregate}")];
         let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], &settings).await;
         let body = with(plain(0), &json!({"n": 24, "max_tokens": 200}));
@@ -135,7 +138,8 @@ async fn one_engine_serves_the_choices_that_there_is_no_memory_to_merge_if_it_ma
 async fn only_one_request_at_a_time_merges_beyond_the_memory_limit() {
     // The last choice of each request is held up, while the others fill the buffer.
     let release = CancellationToken::new();
-    let (held, legs) = (release.clone(), Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]));
+    let held = release.clone();
+    let legs = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
     let script = move |_, body: Value| {
         let user = ["one", "other"].iter().position(|user| body["user"] == *user);
         let is_held = user.is_some_and(|user| legs[user].fetch_add(1, Ordering::Relaxed) == 23);
@@ -147,8 +151,8 @@ async fn only_one_request_at_a_time_merges_beyond_the_memory_limit() {
             None
         }
     };
-    let quick = || Options { output_tokens: 200, ..options().scale_time(0.0) };
-    let (prefill, decode) = (Engine::start(quick()).unwrap(), Scripted::start(quick(), script).await);
+    let prefill = Engine::start(instant_long_answers()).unwrap();
+    let decode = Scripted::start(instant_long_answers(), script).await;
     let mut source = ConfigSource::default();
     source.add_engine(&prefill.url().parse().unwrap(), EngineRole::Prefill, None, None);
     source.add_engine(&decode.url.parse().unwrap(), EngineRole::Decode, None, None);
