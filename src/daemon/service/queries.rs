@@ -7,6 +7,7 @@ use seam_engines::State;
 use seam_findings::failures::Failures;
 use seam_findings::pairs::EnginePair;
 use seam_findings::unknown::known_kv_bytes;
+use seam_router::PairView;
 use seam_types::api::{Doubt, EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use seam_types::model::{DecisionId, NodeName, PathState, WorkloadName};
 
@@ -24,6 +25,10 @@ fn counted_state(path: &PathLine) -> &'static str {
     }
 }
 
+fn counted_state_of_pair(pair: &PairView) -> &'static str {
+    if pair.is_suspect { Doubt::Unproven.as_str() } else { pair.health.state.as_str() }
+}
+
 impl Service {
     /// A summary of this node.
     ///
@@ -35,7 +40,7 @@ impl Service {
         let config = inner.config.borrow().clone();
         let paths = self.rail_paths().await?;
         let pairs = inner.cores.router.read(|fleet, _| fleet.pair_views());
-        let of_pairs = pairs.iter().filter(|pair| pair.hosts.is_none()).map(|pair| pair.health.state.as_str());
+        let of_pairs = pairs.iter().filter(|pair| pair.hosts.is_none()).map(counted_state_of_pair);
         let all = Vec::from_iter(paths.iter().map(counted_state).chain(of_pairs));
         let names = PathState::ALL.iter().map(|it| it.as_str()).chain(Doubt::ALL.iter().map(|it| it.as_str()));
         let states = names.map(|name| (name.to_owned(), count(all.iter().filter(|own| **own == name).count())));

@@ -1,6 +1,7 @@
 //! The traffic that is expected for each model, judged by what has recently arrived at any gateway. A prompt yields
 //! only to requests that are expected, so a fleet without urgent traffic is never held back.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
 use seam_types::core::Mono;
@@ -176,12 +177,17 @@ impl ExpectedTraffic {
         rivals
     }
 
-    /// Returns `None` unless this gateway has had enough strict requests for the model to know their sizes. Among a
-    /// few, one long prompt would pass for a large part of the traffic.
+    /// Returns `None` unless this gateway has had enough requests of the tightest strict class to know their sizes.
+    /// Among a few, one long prompt would pass for a large part of the traffic.
     pub(super) fn strict_traffic(&self, pool: u64) -> Option<StrictTraffic> {
         let own = self.own.iter().filter(|it| it.expectation.pool == pool && is_strict(it.expectation.urgency));
-        let known = own.filter(|it| it.first_tokens_us.len() >= SAMPLES / 2);
-        let tightest = known.min_by_key(|it| it.expectation.targets.ttft_us.unwrap_or(u64::MAX))?;
+        let tightest = own.min_by_key(|it| {
+            let target_us = it.expectation.targets.ttft_us.unwrap_or(u64::MAX);
+            (target_us, Reverse(it.first_tokens_us.len()))
+        })?;
+        if tightest.first_tokens_us.len() < SAMPLES / 2 {
+            return None;
+        }
         Some(StrictTraffic {
             has_tolerant: self.of_pool(pool).any(|it| !is_strict(it.urgency)),
             target_us: tightest.expectation.targets.ttft_us.map(|us| us as f64),
@@ -214,5 +220,20 @@ mod tests {
             expected.record(Mono(0), 1, &Class::FIRST, 40_000, 0);
         }
         assert_eq!(expected.strict_traffic(1).unwrap().first_tokens_us, [40e3; 16]);
+    }
+
+    #[test]
+    fn a_looser_class_does_not_stand_in_for_the_tightest() {
+        let tight = Class { targets: Targets { ttft_us: Some(100_000), tpot_us: None }, ..Class::FIRST };
+        let mut expected = ExpectedTraffic::default();
+        for _ in 0..16 {
+            expected.record(Mono(0), 1, &Class::FIRST, 40_000, 0);
+        }
+        for _ in 0..15 {
+            expected.record(Mono(0), 1, &tight, 40_000, 0);
+            assert!(expected.strict_traffic(1).is_none());
+        }
+        expected.record(Mono(0), 1, &tight, 40_000, 0);
+        assert_eq!(expected.strict_traffic(1).unwrap().target_us, Some(100e3));
     }
 }

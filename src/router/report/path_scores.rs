@@ -22,6 +22,8 @@ pub struct PairView {
     pub has_agents: bool,
     /// The health of the pair's worst part. The latency figure is the delay that the part adds to a transfer.
     pub health: PathHealth,
+    /// The state is healthy only because the fault is unconfirmed, or is within the limits of all classes in use.
+    pub is_suspect: bool,
     /// The part that is at fault, if the pair as a whole is gray.
     pub blame: Option<Blame>,
 }
@@ -112,6 +114,7 @@ impl Fleet {
                 has_agents: hosts.is_some(),
                 hosts: if shared.state.is_degraded() == health.state.is_degraded() { hosts } else { None },
                 health,
+                is_suspect: !health.state.is_degraded() && self.paths.condition(path) != PathCondition::Clear,
                 blame: if shared.state.is_degraded() { self.paths.inspect(path).fault_site() } else { None },
             })
         };

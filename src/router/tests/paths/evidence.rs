@@ -34,6 +34,23 @@ fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
 }
 
 #[test]
+fn a_pair_is_suspect_from_its_first_late_transfer_until_its_state_is_degraded() {
+    let is_suspect = |lab: &Lab| lab.gateway.fleet().pair_views()[0].is_suspect;
+    let mut lab = Lab::warm(by_cost());
+    assert!(!is_suspect(&lab));
+    lab.runs_tests = false;
+    lab.set("p0>d0", SLOW_MS);
+    lab.transfer_over(("p0", "d0"));
+    assert!(is_suspect(&lab));
+
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs("p0>d0", SLOW_MS);
+    assert!(is_suspect(&lab));
+    lab.use_strict_class();
+    assert!(!is_suspect(&lab));
+}
+
+#[test]
 fn one_slow_handover_costs_a_few_tests_and_is_forgotten() {
     let mut lab = Lab::warm(by_cost());
     lab.set("p0>d0", SLOW_MS);
