@@ -88,7 +88,9 @@ impl Library<'_> {
             let blocks: Vec<Extent> = (0..count).map(|at| Extent { offset: at * (bytes + 13) + 5, bytes }).collect();
             let lease = p0.granted(&request("batch", count * bytes)).await;
             let report = send_blocks(&p0, &lease.id, blocks.clone()).await;
-            assert_eq!(report.result, TransferResult::Delivered, "{count} of {bytes}: {report:?}");
+            // After a failover, the bytes would be in another lease than the one that is compared below.
+            let outcome = (report.result, report.attempts.len());
+            assert_eq!(outcome, (TransferResult::Delivered, 1), "{count} of {bytes}: {report:?}");
             let source = pattern(self.large);
             let sent: Vec<u8> = blocks
                 .iter()
