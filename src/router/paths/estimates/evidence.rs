@@ -415,12 +415,30 @@ impl Evidence {
         settled
     }
 
+    /// The parts that are recovering together with a gray part: since its last late transfer, they have been timely at
+    /// least as often, and never late. They must not take over its late transfers. A repair makes a steady fault less
+    /// likely, so an intermittent fault of these parts would otherwise fit better without any new evidence.
+    fn recovering_with(&self, gray: Part) -> Option<Vec<Part>> {
+        let last = self.entries.iter().rfind(|it| it.path.crosses(gray))?;
+        let late_at = self.tallies.get(&gray)?.last_late;
+        let mut timely_since = BTreeMap::new();
+        for (part, then) in last.path.parts().zip(&last.timely) {
+            if let Some(tally) = self.tallies.get(&part).filter(|tally| tally.last_late <= late_at) {
+                timely_since.insert(part, tally.timely - then);
+            }
+        }
+        let of_gray = timely_since.remove(&gray).filter(|timely| *timely > 0)?;
+        Some(timely_since.into_iter().filter(|(_, timely)| *timely >= of_gray).map(|(part, _)| part).collect())
+    }
+
     /// Returns the parts that may explain the late transfers. Also drops the tallies that no late transfer needs any
     /// more.
     fn candidates(&mut self, settled: &BTreeMap<Part, usize>) -> Vec<Candidate> {
         let main_suspect = self.main_suspect();
         let [slight, clear, extreme] =
             [Severity::Slight, Severity::Clear, Severity::Extreme].map(|it| self.noise(it, main_suspect));
+        let gray = self.suspects.keys().filter(|part| self.condition(**part) == PathCondition::Gray);
+        let recovering = BTreeMap::from_iter(gray.filter_map(|part| Some((*part, self.recovering_with(*part)?))));
         let mut of_parts = BTreeMap::<Part, (Vec<(usize, Event)>, bool)>::new();
         for (at, entry) in self.entries.iter().enumerate() {
             let chance = match (entry.stalled_with, entry.late.severity()) {
@@ -434,7 +452,11 @@ impl Evidence {
             let host = entry.path.parts().find(|part| settled.contains_key(part));
             for (part, &timely) in entry.path.parts().zip(&entry.timely) {
                 let (events, is_unresolved) = of_parts.entry(part).or_default();
-                let is_open = !is_repaired || entry.cause == Cause::Repaired(part) && self.has_relapsed(part, at);
+                let is_open = match entry.cause {
+                    Cause::Unknown => true,
+                    Cause::Fault(gray) => recovering.get(&gray).is_none_or(|parts| !parts.contains(&part)),
+                    Cause::Repaired(repaired) => repaired == part && self.has_relapsed(part, at),
+                };
                 if is_open && may_explain(part, entry, host, settled) && !entry.spared_by.contains(&part) {
                     events.push((at, Event { timely, chance }));
                     *is_unresolved = !is_repaired;

@@ -68,7 +68,11 @@ impl Fleet {
     }
 
     fn transfer(&mut self) -> Path {
-        let path = self.path();
+        self.transfer_where(|_| true)
+    }
+
+    fn transfer_where(&mut self, is_allowed: impl Fn(Path) -> bool) -> Path {
+        let path = std::iter::repeat_with(|| self.path()).find(|path| is_allowed(*path)).unwrap();
         self.now = self.now.plus_ms(100);
         if self.faults.iter().any(|(part, share)| path.crosses(*part) && self.dice.random_bool(*share)) {
             let ms = self.dice.random_range(1_000..2_000);
@@ -155,6 +159,41 @@ fn the_faulty_parts_are_gray_and_no_others() {
             (0..300).for_each(|_| _ = fleet.transfer());
             assert_eq!(fleet.gray(), Vec::from_iter(faults.iter().map(|(part, _)| *part)), "seed {seed}");
         }
+    }
+}
+
+/// Traffic avoids a gray part, so few other transfers can clear the rest of its path. Tests then repeat a late path.
+#[test]
+fn timely_transfers_over_a_repaired_part_make_no_other_part_of_their_path_gray() {
+    let pair = Part::Pair((EngineId(0), EngineId(100)));
+    let faults = [((3, 1, 1), pair), ((2, 4, 1), pair), ((2, 4, 1), decode_nic(0, 1)), ((8, 1, 4), Part::Racks(1, 2))];
+    for (shape, part) in faults {
+        let mut repairs = 0;
+        for seed in 0..sweep(2 * SEEDS, 20 * SEEDS) {
+            let mut fleet = Fleet { faults: vec![(part, 1.0)], noise: 0.0, ..Fleet::warm(seed, shape, 0.03) };
+            let mut late_paths = Vec::new();
+            for _ in 0..5 {
+                late_paths.push(fleet.transfer_where(|path| path.crosses(part)));
+                fleet.now = fleet.now.plus(2 * ONE_STALL);
+                for _ in 0..fleet.dice.random_range(0..6) {
+                    fleet.transfer_where(|path| !path.crosses(part));
+                }
+            }
+            fleet.evidence.update(fleet.now);
+            if fleet.gray() != [part] {
+                continue;
+            }
+            repairs += 1;
+            fleet.faults.clear();
+            let tested = late_paths[4];
+            for _ in 0..200 {
+                fleet.transfer_where(|path| path == tested);
+                let blamed = fleet.gray().into_iter().find(|gray| *gray != part && tested.crosses(*gray));
+                assert_eq!(blamed, None, "{part:?}, seed {seed}");
+            }
+            assert!(!fleet.gray().contains(&part), "{part:?}, seed {seed}");
+        }
+        assert!(repairs >= SEEDS, "{part:?} was gray in only {repairs} runs");
     }
 }
 
