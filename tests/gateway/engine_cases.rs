@@ -50,7 +50,20 @@ const VOLATILE_FIELDS: [&str; 9] = [
 /// Of SGLang's `meta_info`, only these and the logprobs are compared. The rest is times and cache statistics.
 const META_INFO: [&str; 3] = ["completion_tokens", "finish_reason", "prompt_tokens"];
 
+/// Anthropic's usage divides the prompt's tokens by what was cached, which depends on the order of the requests. So
+/// only their sum is compared.
+fn add_up_input_tokens(usage: &mut Map<String, Value>) {
+    let Some(mut tokens) = usage.get("input_tokens").and_then(Value::as_u64) else { return };
+    for name in ["cache_read_input_tokens", "cache_creation_input_tokens"] {
+        tokens += usage.remove(name).and_then(|count| count.as_u64()).unwrap_or(0);
+    }
+    usage.insert("input_tokens".into(), tokens.into());
+}
+
 fn without_volatile_fields(mut value: Value) -> Value {
+    if let Some(Value::Object(usage)) = value.get_mut("usage") {
+        add_up_input_tokens(usage);
+    }
     if let Some(Value::Object(meta)) = value.get_mut("meta_info") {
         meta.retain(|name, _| META_INFO.contains(&name.as_str()) || name.contains("logprobs"));
     }
@@ -111,10 +124,29 @@ fn joined_by_name(text: &str) -> Value {
     json!({"text": parts.collect::<String>(), "last": events.last()})
 }
 
+/// Removes the comments and empty lines that keep a slow stream alive. A comment may be the first line of an event.
+fn without_keep_alives(text: &str) -> String {
+    let mut kept = String::new();
+    for line in text.split_inclusive('\n') {
+        let is_between_events = kept.is_empty() || kept.ends_with("\n\n");
+        let is_keep_alive = line.starts_with(':') || line == "\n" && is_between_events;
+        if !is_keep_alive {
+            kept += line;
+        }
+    }
+    kept
+}
+
+#[test]
+fn the_comparison_keeps_the_event_after_a_keep_alive() {
+    for keep_alive in [": keep-alive\n", ": keep-alive\n\n", "\n"] {
+        let stream = format!("{keep_alive}data: 1\n\n{keep_alive}data: 2\n\n");
+        assert_eq!(without_keep_alives(&stream), "data: 1\n\ndata: 2\n\n");
+    }
+}
+
 fn normalized(reply: &Reply) -> Value {
-    // The gateway keeps a slow stream alive with comments or empty lines, which clients ignore.
-    let events = reply.text().split_inclusive("\n\n").filter(|event| !event.starts_with(':'));
-    let reply = Reply { body: events.collect::<String>().trim_start().to_owned().into(), ..reply.clone() };
+    let reply = Reply { body: without_keep_alives(reply.text()).into(), ..reply.clone() };
     without_volatile_fields(match reply.text() {
         text if text.starts_with("data: ") => joined(reply.events()),
         text if text.starts_with("event: ") => joined_by_name(text),
