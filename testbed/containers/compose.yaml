@@ -40,6 +40,8 @@ services:
     container_name: seam-init
     command: ["/bin/sh", "/testbed/init"]
     network_mode: none
+    environment:
+      SEAM_PROFILE: ${SEAM_PROFILE:-dev}
     volumes:
       - ./init:/testbed/init:ro
       - config:/etc/seam
